@@ -11,6 +11,13 @@ use crate::types::Sequence;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// Zeros are written so far ahead of small groups.
+const ZEROED_BYTES: u64 = 256 << 10;
+/// A sync of more than this gains less by zeros than it costs to write its bytes twice.
+const SMALL_SYNC_BYTES_MAX: u64 = 32 << 10;
+/// After so many small syncs in a row more of them are expected.
+const SMALL_SYNCS_MIN: u32 = 16;
+
 /// A segment that is not written to any more.
 #[derive(Debug, Clone)]
 pub(super) struct SealedSegment {
@@ -53,6 +60,27 @@ struct Current {
     header: SegmentHeader,
     /// Where the next group goes.
     at: u64,
+    /// Where the groups ended at the last sync.
+    synced_at: u64,
+    /// Small syncs in a row.
+    small_syncs: u32,
+    /// Where the zeros end that were written ahead.
+    zeroed_to: u64,
+}
+
+impl Current {
+    /// Writes zeros behind the last group, to be synced with it, if small syncs are expected there. A file system marks reserved blocks as unwritten, so the
+    /// first sync of each has to store that change, too: with zeros, one sync does so for many.
+    fn zero_ahead(&mut self) -> std::io::Result<()> {
+        let is_small = self.at - self.synced_at <= SMALL_SYNC_BYTES_MAX;
+        self.synced_at = self.at;
+        self.small_syncs = if is_small { self.small_syncs.saturating_add(1) } else { 0 };
+        if self.small_syncs < SMALL_SYNCS_MIN || self.at < self.zeroed_to {
+            return Ok(());
+        }
+        self.zeroed_to = (self.at + ZEROED_BYTES).min(self.file.len()?);
+        self.file.write_at(&vec![0; self.zeroed_to.saturating_sub(self.at) as usize], self.at)
+    }
 }
 
 impl Writer {
@@ -80,6 +108,7 @@ impl Writer {
             current.at = format::aligned(at + work.group.len() as u64);
         }
         if work.sync && !is_mutated(Mutation::AcknowledgedBeforeSync) {
+            current.zero_ahead().map_err(|error| Error::io("write", &current.path, error))?;
             current.file.sync().map_err(|error| Error::io("sync", &current.path, error))?;
         }
         Ok(())
@@ -109,7 +138,45 @@ impl Writer {
             SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt: self.fs.random() };
         file.write_at(&header.encode(), 0).map_err(|error| Error::io("write", &path, error))?;
         file.sync().map_err(|error| Error::io("sync", &path, error))?;
-        self.current = Some(Current { file, path, header, at: FIRST_GROUP_AT });
+        let at = FIRST_GROUP_AT;
+        self.current = Some(Current { file, path, header, at, synced_at: at, small_syncs: 0, zeroed_to: 0 });
         Ok(sealed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::StdFs;
+
+    /// A segment of ones, after syncs of so many bytes each whose groups stay ones.
+    fn after_syncs(file_bytes: u64, syncs: u32, each_bytes: u64) -> Vec<u8> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("segment");
+        let file = StdFs.create(&path).unwrap();
+        file.write_at(&vec![1; file_bytes as usize], 0).unwrap();
+        let mut writer = Writer::new(Arc::new(StdFs), (0, 0));
+        writer.switch(Prepared { id: 1, path: path.clone(), file: Arc::clone(&file) }, 1).unwrap();
+        let current = writer.current.as_mut().unwrap();
+        for _ in 0..syncs {
+            file.write_at(&vec![1; each_bytes as usize], current.at).unwrap();
+            current.at += each_bytes;
+            current.zero_ahead().unwrap();
+        }
+        let mut bytes = vec![0; (file_bytes - FIRST_GROUP_AT) as usize];
+        file.read_at(&mut bytes, FIRST_GROUP_AT).unwrap();
+        assert_eq!(file.len().unwrap(), file_bytes, "zeros take no space beyond what is reserved");
+        bytes
+    }
+
+    #[test]
+    fn zeros_go_behind_a_run_of_small_syncs_and_touch_no_group() {
+        let zeros = |bytes: Vec<u8>| {
+            (bytes.iter().position(|byte| *byte == 0), bytes.iter().filter(|byte| **byte == 0).count() as u64)
+        };
+        assert_eq!(zeros(after_syncs(1 << 20, SMALL_SYNCS_MIN - 1, 100)), (None, 0));
+        assert_eq!(zeros(after_syncs(1 << 20, 20, SMALL_SYNC_BYTES_MAX + 8)), (None, 0));
+        assert_eq!(zeros(after_syncs(1 << 20, 20, 100)), (Some(2000), ZEROED_BYTES - 400));
+        assert_eq!(zeros(after_syncs(FIRST_GROUP_AT + 3000, 20, 100)), (Some(2000), 1000));
     }
 }
