@@ -135,6 +135,14 @@ fn fresh_piece(entries: usize, taken: &mut u64) -> Piece {
 }
 
 impl Entries {
+    /// Brings entries into the processor's caches, then their keys. Neighbours in order lie anywhere in memory: only so do the waits for them overlap.
+    pub(super) fn load_early(&self, indexes: impl Iterator<Item = u32> + Clone) {
+        let entries = indexes.filter_map(|index| self.get(index));
+        let versions = entries.clone().fold(0, |seen, entry| seen ^ entry.version);
+        let keys = entries.fold(0, |seen, entry| seen ^ entry.bytes.first().unwrap_or(&0));
+        std::hint::black_box((versions, keys));
+    }
+
     /// Entries that can be looked at.
     pub(super) fn len(&self) -> u32 {
         self.len.load(Acquire)

@@ -21,6 +21,9 @@ pub(super) struct Piece {
 
 fn digest(key: &[u8], shared: usize) -> u32 {
     let behind = key.get(shared..).unwrap_or_default();
+    if let Some(bytes) = behind.first_chunk() {
+        return u32::from_be_bytes(*bytes);
+    }
     let mut bytes = [0; 4];
     bytes.iter_mut().zip(behind).for_each(|(to, from)| *to = *from);
     u32::from_be_bytes(bytes)
@@ -71,6 +74,7 @@ impl Piece {
 
     fn share(&mut self, entries: &Entries, shared: usize) {
         self.shared = Some(shared);
+        entries.load_early(self.placed.iter().map(|placed| placed.index));
         for placed in &mut self.placed {
             placed.digest = digest(entries.get(placed.index).map_or(&[], Entry::key), shared);
         }

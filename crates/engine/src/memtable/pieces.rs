@@ -5,9 +5,9 @@ use super::piece::{Piece, Placed};
 use super::sort::internal_order;
 
 /// A piece that is full is split (tests have small ones) …
-const PIECE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 512 };
+const PIECE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
 /// … and so is a group.
-const GROUP_PIECES_MAX: usize = if cfg!(test) { 4 } else { 64 };
+const GROUP_PIECES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
 /// None is empty.
 #[derive(Default)]

@@ -71,6 +71,7 @@ impl Stretch {
             if self.backward { pieces.back(&mut place, limit) } else { pieces.ahead(&mut place, limit) };
         self.place = Some((place, changes));
         self.portion_entries = (limit * 4).min(PORTION_ENTRIES_MAX);
+        entries.load_early(taken.iter().map(|placed| placed.index));
         // Usually all of them are inside: one comparison.
         let inside = if self.backward {
             let is_outside = |placed: &Placed| self.is_below(entries, placed.index);
