@@ -82,7 +82,10 @@ impl Store {
 
     /// As [`Store::load_early`] for keys that are about to be [read and written](Tree::get_to_write), each with its tree.
     pub fn load_early_to_write<'t>(&self, keys: impl Iterator<Item = (&'t Tree, u64)>) {
+        let mut hashes = Vec::with_capacity(keys.size_hint().0);
+        let keys = keys.inspect(|(_, hash)| hashes.push(*hash));
         let keys: Vec<_> = keys.filter_map(|(tree, hash)| Some((tree.state().active()?, hash))).collect();
+        self.load_early(&hashes);
         // One step of all lookups after the other: only so do their waits overlap.
         let slots = keys.iter().fold(0, |seen, (memtable, hash)| seen ^ memtable.load_early(*hash));
         let load = |seen, with_key| {

@@ -43,6 +43,21 @@ impl Tree {
         }
     }
 
+    /// The newest version, for a caller that writes the key next: no row is kept, which the write would take out again.
+    pub(super) fn version_by_writer(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
+        let (sought, view) =
+            (Sought { key, hash: key_hash(key), keeps: None, in_memtables: true }, View::newest());
+        if let found @ Cached::Ready(_) = self.version_from_sources(&sought, &view, Access::Cached)? {
+            return Ok(found);
+        }
+        match self.look_in_rows(key, &view, Rows::get_head) {
+            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
+            Err(sought) => {
+                self.version_from_sources(&Sought { keeps: None, ..sought }, &view, Access::Cached)
+            }
+        }
+    }
+
     pub(super) fn append_by(
         &self,
         key: &[u8],
@@ -91,8 +106,17 @@ impl Tree {
             Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
             Err(sought) => sought,
         };
+        self.version_from_sources(&sought, view, access)
+    }
+
+    fn version_from_sources(
+        &self,
+        sought: &Sought<'_, '_>,
+        view: &View<'_>,
+        access: Access,
+    ) -> Result<Cached<Option<FoundVersion>>> {
         let sources = self.state.sources.load();
-        Ok(match self.find(&sources, &sought, view, access)? {
+        Ok(match self.find(&sources, sought, view, access)? {
             Cached::Ready(answer) => Cached::Ready(answer.map(|(head, _)| found_version(&head))),
             Cached::WouldRead => Cached::WouldRead,
         })

@@ -84,6 +84,14 @@ impl Tree {
         self.get_by_writer(key)
     }
 
+    /// As [`Tree::get_to_write`], without the value. What it finds never becomes a hot row.
+    ///
+    /// # Errors
+    /// As [`Tree::get`].
+    pub fn version_to_write(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
+        self.version_by_writer(key)
+    }
+
     /// As [`Tree::get_cached`] of the newest state, but appends the value to `out`, behind what `begin` adds for its length. For a reader that would
     /// copy the value there anyway.
     ///

@@ -4,7 +4,7 @@
 use super::plan::Plan;
 use crate::local_store::LocalStore;
 use crate::session::Request;
-use kvorum_catalog::keys::with_user_key;
+use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_engine::{Store, key_hash};
 use smallvec::SmallVec;
 
@@ -23,16 +23,19 @@ pub(super) fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl F
 
 /// The same for requests that read their keys and write them. Of neighbours with the same key the first is enough.
 pub(super) fn load_to_write(local: &LocalStore, requests: &[Request<'_>], plan: &Plan) {
-    let mut last = None;
-    let keys = requests.iter().zip(&plan.shards).filter_map(|(request, shard)| {
+    let mut keys = SmallVec::<[_; 64]>::new();
+    for (request, first_shard) in requests.iter().zip(&plan.shards) {
         if !request.spec.is_write() || request.spec.writes_string.is_some() {
-            return None;
+            continue;
         }
-        let key = request.spec.keys_of(request.args).next().filter(|key| last != Some(*key))?;
-        last = Some(key);
-        Some((local.tree((*shard)?)?, key))
-    });
-    let keys: SmallVec<[_; 64]> = keys.take(KEYS_MAX).collect();
+        let mut known = *first_shard;
+        for key in request.spec.keys_of(request.args).take(KEYS_MAX - keys.len()) {
+            let shard = known.take().unwrap_or_else(|| shard_of(request.namespace, key));
+            if keys.last().is_none_or(|(_, last)| *last != key) {
+                keys.extend(local.tree(shard).map(|tree| (tree, key)));
+            }
+        }
+    }
     if keys.len() >= KEYS_MIN {
         local.store.load_early_to_write(keys.iter().map(|(tree, key)| (*tree, with_user_key(key, key_hash))));
     }

@@ -23,7 +23,11 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<SetNow<'k>> {
         self.tools.ranks.every()?;
         let (incarnation, owner) = (incarnation_of(range.bounds().0)?, range.owner());
-        Some(SetNow { id: SetId { tree: tree.id(), incarnation }, owner, version: version_in(tree, owner)? })
+        Some(SetNow {
+            id: SetId { tree: tree.id(), incarnation },
+            owner,
+            version: version_in(tree, owner, self.is_write)?,
+        })
     }
 
     /// Has a range of a set scanned.

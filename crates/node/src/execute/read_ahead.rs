@@ -45,7 +45,7 @@ impl ReadAhead {
     }
 
     fn keep(&mut self, rest: &[u8], value: &Bytes) {
-        self.elements.push((rest.into(), value.clone()));
+        self.elements.push((SmallVec::from_slice(rest), value.clone()));
     }
 
     /// What of the range is behind those that are here.
@@ -63,7 +63,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         let is_kept = self.is_write && self.goes_on && range.elements_max() <= KEPT_ELEMENTS_MAX;
         let known = self.read_ahead.take();
         let tree = self.site.tree(self.namespace, range.owner()).filter(|_| is_kept || known.is_some());
-        let Some((tree, version)) = tree.and_then(|tree| Some((tree, version_in(tree, range.owner())?)))
+        let Some((tree, version)) =
+            tree.and_then(|tree| Some((tree, version_in(tree, range.owner(), self.is_write)?)))
         else {
             return self.visit_tree(range, each);
         };

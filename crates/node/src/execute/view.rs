@@ -93,9 +93,9 @@ impl Entry for FoundVersion {
     fn cached(
         tree: &Tree,
         key: &[u8],
-        _is_write: bool,
+        is_write: bool,
     ) -> kvorum_engine::Result<Cached<Option<FoundVersion>>> {
-        tree.version_of_cached(key, &TreeView::newest())
+        if is_write { tree.version_to_write(key) } else { tree.version_of_cached(key, &TreeView::newest()) }
     }
 
     fn fetched(key: &FetchedKey) -> Option<FoundVersion> {

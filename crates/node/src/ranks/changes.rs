@@ -25,8 +25,10 @@ struct SetChange {
 }
 
 /// The version that a tree has of a key, if that is in memory and a value.
-pub(crate) fn version_in(tree: &Tree, key: &[u8]) -> Option<Version> {
-    let found = with_user_key(key, |key| tree.version_of_cached(key, &View::newest()));
+pub(crate) fn version_in(tree: &Tree, key: &[u8], is_write: bool) -> Option<Version> {
+    let found = with_user_key(key, |key| {
+        if is_write { tree.version_to_write(key) } else { tree.version_of_cached(key, &View::newest()) }
+    });
     match found {
         Ok(Cached::Ready(Some(found))) if found.kind == FoundKind::Value => Some(found.version),
         _ => None,
@@ -72,7 +74,7 @@ impl RankChanges {
                 Some((_, version)) => *before = std::mem::replace(version, *after),
                 None => {
                     // A set that was renamed had another key before, and is forgotten.
-                    *before = version_in(tree, owner).unwrap_or(0);
+                    *before = version_in(tree, owner, true).unwrap_or(0);
                     latest.push((*id, *after));
                 }
             }
