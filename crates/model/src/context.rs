@@ -275,12 +275,13 @@ impl<'r> Context<'_, 'r> {
 
     /// Deletes the key if it exists; returns whether it did.
     pub(crate) fn delete_present(&mut self, key: &'r [u8]) -> Result<bool, Stop> {
-        let is_present = self.meta(key)?.is_some();
-        if is_present {
+        let Some(meta) = self.meta(key)? else { return Ok(false) };
+        // A string has no elements to go with it: one lookup is enough.
+        if meta.tag != TAG_STRING {
             self.replace(key)?;
-            self.delete(key);
         }
-        Ok(is_present)
+        self.delete(key);
+        Ok(true)
     }
 
     /// Deletes the key.

@@ -75,9 +75,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut deleted = 0;
     for key in args.from(1) {
-        if !context.has_changed(key) && context.meta(key)?.is_some() {
-            context.replace(key)?;
-            context.delete(key);
+        if !context.has_changed(key) && context.delete_present(key)? {
             deleted += 1;
         }
     }

@@ -15,7 +15,8 @@ pub(super) const ARGUMENTS: &[Argument] = &[
     Argument::integer("count").token("COUNT").optional(),
 ];
 
-pub(super) const DIFFERS: &str = "All that matches comes with the first call, whatever `COUNT` says.";
+pub(super) const DIFFERS: &str =
+    "A collection of up to 128 elements and 1,024 bytes comes with the first call, whatever `COUNT` says.";
 
 /// Elements that one call looks at most, whatever `COUNT` says.
 const COUNT_MAX: u64 = 4_096;

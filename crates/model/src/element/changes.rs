@@ -117,7 +117,7 @@ impl<'r> ElementChanges<'r> {
         &self,
         low: &[u8],
         high: &[u8],
-    ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> {
+    ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> + Clone {
         let place = |key: &[u8]| self.place(key).unwrap_or_else(|place| place);
         let few = self.few.get(place(low)..place(high)).unwrap_or_default();
         few.iter().map(|(key, change)| (key, change)).chain(self.many.range::<[u8], _>(between(low, high)))
@@ -214,7 +214,7 @@ impl<'r> ElementChanges<'r> {
                 self.drop_covered(shard, tree_key(key), value.as_slice());
             }
         }
-        later.all().for_each(|(key, change)| self.insert(key.clone(), change.clone()));
+        later.all().for_each(|(key, change)| self.insert(TreeKey::from_slice(key), change.clone()));
     }
 
     /// Detaches the changes from the request.
@@ -288,13 +288,14 @@ pub fn merge_changes(
         return below(range, each);
     }
     let (low, high) = (&in_shard(shard, low), &in_shard(shard, high));
-    let changed = changes.range(low, high).count();
+    let inside = changes.range(low, high);
+    let changed = inside.clone().count();
     if changed == 0 {
         return below(range, each);
     }
     let mut changes: Box<dyn Iterator<Item = _>> = match range.is_backward() {
-        false => Box::new(changes.range(low, high)),
-        true => Box::new(changes.range(low, high).rev()),
+        false => Box::new(inside),
+        true => Box::new(inside.rev()),
     };
     let mut next = changes.next();
     let mut visitor = Visitor { each, left: range.elements_max() };

@@ -48,10 +48,8 @@ impl Shape {
     pub(super) fn pack(self, mut all: Vec<Member>) -> Packer {
         let mut packer = Packer::new(all.iter().map(|(name, value)| name.len() + value.len() + 2).sum());
         if self == Shape::Sorted {
-            let place = |(name, value): &Member| (name::ordered(score(value)), name.clone());
-            if !all.is_sorted_by_key(place) {
-                all.sort_by_cached_key(place);
-            }
+            let place = |value: &[u8]| name::ordered(score(value));
+            all.sort_by(|one, other| (place(&one.1), &one.0).cmp(&(place(&other.1), &other.0)));
         }
         for (name, value) in &all {
             match self {

@@ -186,7 +186,7 @@ pub fn incarnation_of(tree_key: &[u8]) -> Option<Incarnation> {
 }
 
 /// A range of elements in one space of a collection, in the order of their keys or backwards.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct ElementRange<'k> {
     owner: &'k [u8],
     /// The first tree key of it.
@@ -197,6 +197,13 @@ pub struct ElementRange<'k> {
     limit: usize,
 }
 
+// The derived one would copy the keys byte by byte.
+impl Clone for ElementRange<'_> {
+    fn clone(&self) -> Self {
+        ElementRange { low: TreeKey::from_slice(&self.low), high: TreeKey::from_slice(&self.high), ..*self }
+    }
+}
+
 impl<'k> ElementRange<'k> {
     /// All elements of a space.
     pub(crate) fn all(owner: &'k [u8], incarnation: Incarnation, space: Space) -> ElementRange<'k> {
@@ -205,7 +212,7 @@ impl<'k> ElementRange<'k> {
     }
 
     fn key(&self, rest: &[u8]) -> TreeKey {
-        let mut key: TreeKey = self.low.iter().take(REST).copied().collect();
+        let mut key = TreeKey::from_slice(self.low.get(..REST).unwrap_or(&self.low));
         key.extend_from_slice(rest);
         key
     }

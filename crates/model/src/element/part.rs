@@ -2,7 +2,7 @@
 //! and works on it as on a whole one. What it puts in its place is compared with what it has read, and the difference is stored.
 
 use super::members::{Member, Members, Shape};
-use super::name::{SCORE_BYTES, by_score, hash, ordered};
+use super::name::{HASH_BYTES, SCORE_BYTES, by_score, hash, ordered};
 use super::range::{NameRange, Selection};
 use super::{ElementRange, Expanded, Incarnation, rest_of};
 use crate::context::{Context, damaged};
@@ -10,13 +10,13 @@ use crate::error::{ErrorReply, Stop};
 use crate::number::places;
 use crate::packed::Packed;
 use bytes::Bytes;
-use std::collections::{BTreeSet, HashMap};
+use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// Redis returns collections of no more elements by one call of `SSCAN` and its like, whatever `COUNT` says, if they are short. Programs rely on that.
 const SCANNED_WHOLE_MAX: u64 = 128;
-/// What they may have together, in bytes.
-const SCANNED_WHOLE_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a short name or value: Redis' `hash-max-listpack-value` and its like. Programs page through collections with longer ones.
+const SHORT_BYTES_MAX: usize = 64;
 
 /// Hashes of names.
 const HASHES: u64 = 1 << 32;
@@ -142,12 +142,12 @@ impl<'r> Context<'_, 'r> {
         if count > SCANNED_WHOLE_MAX {
             return Ok(false);
         }
-        let mut bytes = 0;
+        let mut is_short = true;
         self.elements(&members.by_name(), &mut |rest, value| {
-            bytes += rest.len() + value.len();
-            if bytes > SCANNED_WHOLE_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            is_short = rest.len() <= HASH_BYTES + SHORT_BYTES_MAX && value.len() <= SHORT_BYTES_MAX;
+            if is_short { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        Ok(bytes <= SCANNED_WHOLE_BYTES_MAX)
+        Ok(is_short)
     }
 
     /// How many members of an expanded sorted set are below one of them, and how many there are.
@@ -175,7 +175,9 @@ impl<'r> Context<'_, 'r> {
     fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
         let (mut found, mut is_cold) = (Vec::new(), false);
         // One that is named twice is there once.
-        let names: BTreeSet<&[u8]> = names.iter().copied().collect();
+        let mut names = SmallVec::<[&[u8]; 4]>::from_slice(names);
+        names.sort_unstable();
+        names.dedup();
         for name in names {
             match self.element(&members.key_of(name)) {
                 Ok(None) => {}
@@ -274,11 +276,14 @@ impl<'r> Context<'_, 'r> {
         new: &Packed,
     ) {
         let members = Members { key, shape, incarnation };
-        let mut former: HashMap<&[u8], &[u8]> = shape.unpack(old).collect();
+        let mut former: SmallVec<[_; 16]> =
+            shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
+        former.sort_unstable_by_key(|(name, _)| *name);
         let size = |part: &Packed| (part.len() / shape.width()) as u64;
         let count = count + size(new) - size(old);
         for (name, value) in shape.unpack(new) {
-            let before = former.remove(name);
+            let place = former.binary_search_by_key(&name, |(name, _)| *name).ok();
+            let before = place.and_then(|place| former.get_mut(place)?.1.take());
             if before != Some(value) {
                 members.set(self, new, (name, value), before);
             }
@@ -286,7 +291,8 @@ impl<'r> Context<'_, 'r> {
         if count == 0 {
             return self.delete(key);
         }
-        former.into_iter().for_each(|(name, value)| members.delete(self, name, value));
+        let gone = former.iter().filter_map(|&(name, value)| Some((name, value?)));
+        gone.for_each(|(name, value)| members.delete(self, name, value));
         let (state, expires_at) = (Bytes::new(), new.expires_at());
         self.put_expanded(key, tag, &Expanded { incarnation, count, state, expires_at });
     }

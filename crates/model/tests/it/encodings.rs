@@ -258,6 +258,10 @@ fn one_scan_returns_a_collection_that_redis_would_keep_as_one_value() {
         assert_eq!(scanned(&mut store, "SSCAN short 0 COUNT 10"), (true, 65));
         let (is_whole, found) = scanned(&mut store, "SSCAN long 0 COUNT 10");
         assert_eq!((is_whole, found), if limits.is_some() { (false, 10) } else { (true, 65) });
+        // Only their bytes together were looked at: BullMQ got all children again as its second page.
+        store.run(&borrowed(&words(&add("just-too-long", 72, 65))));
+        let page = scanned(&mut store, "SSCAN just-too-long 0 COUNT 50");
+        assert_eq!(page, if limits.is_some() { (false, 50) } else { (true, 72) });
     }
 }
 
