@@ -13,6 +13,7 @@ use crate::log_tree::{FOUNDING, LogTree};
 use crate::map::{Map, NodeRow, NodeState};
 use crate::message::encode;
 use crate::network::Network;
+use crate::pace::next_beat;
 use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
 use crate::raft::{self, Raft};
@@ -31,7 +32,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 /// How often the leader looks whether something is to be done.
-const PLAN_EVERY: Duration = Duration::from_millis(100);
+const PLAN_EVERY: Duration = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
 
 /// The same for a node that does not lead. It is told when it begins to.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -246,7 +247,7 @@ impl Inner {
             self.heartbeat();
             // A report that is news does not wait for the next heartbeat.
             let early = self.heartbeat_now.notified();
-            drop(tokio::time::timeout(every, early).await);
+            drop(tokio::time::timeout_at(next_beat(every), early).await);
         }
     }
 
@@ -340,8 +341,9 @@ impl Inner {
         let mut votes: Option<JoinHandle<()>> = None;
         let mut planned = tokio::time::Instant::now();
         loop {
-            let every = if self.leads() { PLAN_EVERY } else { LOOK_EVERY };
-            if tokio::time::timeout(every, self.plan_now.notified()).await.is_ok() {
+            let due =
+                if self.leads() { next_beat(PLAN_EVERY) } else { tokio::time::Instant::now() + LOOK_EVERY };
+            if tokio::time::timeout_at(due, self.plan_now.notified()).await.is_ok() {
                 tokio::time::sleep_until(planned + PLAN_PAUSE).await;
             }
             self.keep_pace();

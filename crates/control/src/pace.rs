@@ -27,6 +27,15 @@ const SPREAD: f64 = 3.0;
 thread_local! {
     /// Of the control plane's own thread, on which all of openraft runs.
     static PACE: Cell<Pace> = const { Cell::new(Pace { stretch: 1.0, need: Duration::ZERO }) };
+    /// When openraft looks at its clock next.
+    static NEXT_TICK: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
+}
+
+/// When to do next what is due within `every`: with openraft's tick, if one comes until then. An idle node then wakes up once for all of it, and its
+/// heartbeats travel together.
+pub(super) fn next_beat(every: Duration) -> tokio::time::Instant {
+    let now = tokio::time::Instant::now();
+    NEXT_TICK.get().filter(|tick| *tick > now).map_or(now + every, |tick| tick.min(now + every))
 }
 
 /// How long things take now.
@@ -150,6 +159,8 @@ impl AsyncRuntime for Paced {
     }
 
     fn sleep_until(deadline: Moment) -> Self::Sleep {
+        // Only the tick sleeps in this way.
+        NEXT_TICK.set(Some(deadline.0));
         TokioRuntime::sleep_until(deadline.0)
     }
 
@@ -177,6 +188,15 @@ impl AsyncRuntime for Paced {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_beat_comes_with_the_tick_and_is_never_late() {
+        let (now, ms) = (tokio::time::Instant::now(), Duration::from_millis);
+        let tick = Paced::sleep_until(Moment(now + ms(40)));
+        assert_eq!((next_beat(ms(150)), next_beat(ms(10))), (now + ms(40), now + ms(10)));
+        tick.await;
+        assert_eq!(next_beat(ms(150)), tokio::time::Instant::now() + ms(150), "no tick is due");
+    }
 
     #[test]
     fn healthy_disks_change_nothing() {
