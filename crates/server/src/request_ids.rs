@@ -14,6 +14,12 @@ const SPARE_PER_SECOND: u64 = 1_000;
 /// Spare keys that may be given at once, after a time without.
 const SPARE_AT_ONCE: u64 = 100;
 
+/// Plain writes are counted in windows of this length.
+const WINDOW_MICROS: u64 = 250_000;
+
+/// With more of them in a window, spare keys would reach a quarter at most, by chance, and keep all from being batched.
+const FLOOD_WRITES: u64 = 4 * SPARE_PER_SECOND * WINDOW_MICROS / 1_000_000;
+
 /// Makes keys that no other server makes, nor this one after a restart.
 pub(crate) struct RequestIds {
     prefix: [u64; 2],
@@ -21,6 +27,11 @@ pub(crate) struct RequestIds {
     begun: Instant,
     /// When the next spare key is due, in microseconds since `begun`.
     spare_due: AtomicU64,
+    /// The number of the current window, and the plain writes in it.
+    window: AtomicU64,
+    plain_writes: AtomicU64,
+    /// The first window in which plain writes get keys again.
+    flooded_until: AtomicU64,
 }
 
 impl Default for RequestIds {
@@ -32,6 +43,9 @@ impl Default for RequestIds {
             given: AtomicU64::new(0),
             begun: time::now(),
             spare_due: AtomicU64::new(0),
+            window: AtomicU64::new(0),
+            plain_writes: AtomicU64::new(0),
+            flooded_until: AtomicU64::new(0),
         }
     }
 }
@@ -47,7 +61,7 @@ impl RequestIds {
     /// Whether a write may have a key at this time that it could do without.
     pub(crate) fn has_spare(&self, now: Instant) -> bool {
         const EACH_MICROS: u64 = 1_000_000 / SPARE_PER_SECOND;
-        let now = u64::try_from(now.saturating_duration_since(self.begun).as_micros()).unwrap_or(u64::MAX);
+        let now = self.micros(now);
         let due = self.spare_due.load(Relaxed);
         if due > now {
             return false;
@@ -56,12 +70,43 @@ impl RequestIds {
         self.spare_due.store(due.max(now.saturating_sub(SPARE_AT_ONCE * EACH_MICROS)) + EACH_MICROS, Relaxed);
         true
     }
+
+    /// The same for a plain write, which takes nothing away. A flood of them gets none, and leaves the keys to pipelines of pops and scripts.
+    pub(crate) fn has_spare_for_plain(&self, now: Instant) -> bool {
+        let window = self.micros(now) / WINDOW_MICROS;
+        if self.window.fetch_max(window, Relaxed) < window {
+            self.plain_writes.store(0, Relaxed);
+        }
+        if self.plain_writes.fetch_add(1, Relaxed) == FLOOD_WRITES {
+            self.flooded_until.store(window + 2, Relaxed);
+        }
+        window >= self.flooded_until.load(Relaxed) && self.has_spare(now)
+    }
+
+    fn micros(&self, now: Instant) -> u64 {
+        u64::try_from(now.saturating_duration_since(self.begun).as_micros()).unwrap_or(u64::MAX)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::Duration;
+
+    #[test]
+    fn a_flood_of_plain_writes_leaves_the_spare_keys_to_others() {
+        let ids = RequestIds::default();
+        let at = |ms| ids.begun + Duration::from_millis(ms);
+        let given = |second: u64, each_ms: usize| {
+            let times = (second * 1000..(second + 1) * 1000).flat_map(|ms| std::iter::repeat_n(ms, each_ms));
+            times.filter(|ms| ids.has_spare_for_plain(at(*ms))).count()
+        };
+        assert_eq!(given(1, 1), 1000);
+        assert!(given(2, 10) < 250);
+        assert_eq!(given(3, 10), 0);
+        assert!(ids.has_spare(at(3_999)));
+        assert_eq!((given(4, 1), given(5, 1)), (750, 1000), "a window after the flood");
+    }
 
     #[test]
     fn spare_keys_are_for_so_many_writes_a_second() {

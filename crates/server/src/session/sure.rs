@@ -61,7 +61,9 @@ impl Session {
 
     fn has_spare_for(&self, write: &Request<'_>) -> bool {
         let can_have_one = matches!(write.spec.run, Run::Data(_)) && write.namespace.mode() == Mode::Strong;
-        can_have_one && write.args.len() <= SPARE_WORDS_MAX && self.shared.request_ids.has_spare(time::now())
+        can_have_one
+            && write.args.len() <= SPARE_WORDS_MAX
+            && self.shared.request_ids.has_spare_for_plain(time::now())
     }
 
     /// The same for a transaction.
