@@ -29,16 +29,16 @@ impl EntryCache {
         self.flight_bytes
     }
 
-    /// Everything up to this index is committed; drops what is beyond the limit, the oldest first,
+    /// Everything up to this index is committed; drops what is beyond the limits, the oldest first,
     /// but nothing in flight.
-    pub(super) fn committed(&mut self, commit_index: OpId, bytes_max: usize) {
+    pub(super) fn committed(&mut self, commit_index: OpId, (items_max, bytes_max): (usize, usize)) {
         if commit_index > self.commit_index {
             use std::ops::Bound::{Excluded, Included};
             let landed = self.payloads.range((Excluded(self.commit_index), Included(commit_index)));
             self.flight_bytes -= landed.map(|(_, payload)| payload.len()).sum::<usize>();
             self.commit_index = commit_index;
         }
-        while self.bytes > bytes_max
+        while (self.bytes > bytes_max || self.payloads.len() > items_max)
             && let Some(first) = self.payloads.first_entry().filter(|first| *first.key() <= self.commit_index)
         {
             self.bytes -= first.remove().len();
@@ -68,11 +68,13 @@ mod tests {
         for version in 1..=4 {
             recent.add(OpId::from_version(version), payload());
         }
-        recent.committed(OpId::ZERO, 0);
+        recent.committed(OpId::ZERO, (0, 0));
         assert_eq!(recent.flight_bytes(), 4 * each, "nothing is committed");
-        recent.committed(OpId::from_version(3), 2 * each);
+        recent.committed(OpId::from_version(3), (4, 2 * each));
         assert_eq!(recent.flight_bytes(), each);
         let held: Vec<bool> = (1..=4).map(|v| recent.get(OpId::from_version(v)).is_some()).collect();
         assert_eq!(held, [false, false, true, true]);
+        recent.committed(OpId::from_version(3), (1, usize::MAX));
+        assert!(recent.get(OpId::from_version(3)).is_none() && recent.get(OpId::from_version(4)).is_some());
     }
 }

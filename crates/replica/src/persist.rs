@@ -8,6 +8,7 @@ use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::transfer::Work;
 use crate::write_set::{Payload, WriteSet};
+use kvorum_catalog::SpareBatch;
 use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
@@ -53,7 +54,7 @@ impl ShardReplica {
         lazy: bool,
         out: &mut Outbox,
     ) {
-        let mut batch = Batch::new();
+        let mut batch = SpareBatch::take();
         let mut retired = None;
         match record {
             Record::Item(item) => self.add_item(&mut batch, item, payload),
@@ -81,7 +82,7 @@ impl ShardReplica {
         let class = if lazy { Class::Buffered } else { Class::Synced };
         // Capacity for an item was checked before; without its other records a replica could not
         // even delete.
-        match self.store.write_reserved(&batch, class) {
+        match self.store.write_reserved(&*batch, class) {
             Ok(commit) => {
                 let sequence = commit.sequence();
                 self.last_write = sequence;

@@ -167,7 +167,7 @@ impl ShardReplica {
 
     fn after_feeding(&mut self, now: Moment, out: &mut Outbox) {
         let commit_index = self.replica.commit_index();
-        self.recent.committed(commit_index, self.config.recent_bytes);
+        self.recent.committed(commit_index, (self.replica.items_in_memory(), self.config.recent_bytes));
         if self.wants_bytes && self.recent.flight_bytes() < self.config.window_bytes {
             self.wants_bytes = false;
             out.capacity = true;
@@ -220,8 +220,9 @@ impl ShardReplica {
 
     /// Drops what is at or below the applied index.
     pub(super) fn show(&mut self, applied: OpId, out: &mut Outbox) {
-        self.tail = self.tail.split_off(&applied);
-        self.tail.remove(&applied);
+        while let Some(first) = self.tail.first_entry().filter(|first| *first.key() <= applied) {
+            first.remove();
+        }
         out.visible = out.visible.max(Some(applied));
     }
 

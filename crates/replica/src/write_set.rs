@@ -46,6 +46,13 @@ impl WriteSet {
         WriteSet::default()
     }
 
+    /// None yet, with memory for so many keys, which take so many bytes with their values.
+    pub fn with_capacity(keys: usize, bytes: usize) -> WriteSet {
+        let mut bytes = Vec::with_capacity(1 + bytes);
+        bytes.push(0);
+        WriteSet { bytes, hashes: Vec::with_capacity(keys) }
+    }
+
     /// Adds a value under a key of the tree.
     pub fn put(&mut self, tree_key: &[u8], value: &[u8], attributes: Attributes) {
         self.head(PUT, tree_key, attributes);

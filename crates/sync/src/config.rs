@@ -17,8 +17,10 @@ pub struct Config {
     pub gather_grace_micros: u64,
     /// After how long without an answer a message is repeated.
     pub resend_micros: u64,
-    /// How often the commit index is told by itself while items are in flight, which carry it too. The last one of all is told at once.
+    /// How often the commit index is told by itself while items are in flight, which carry it too.
     pub commit_index_micros: u64,
+    /// After how long without an item in flight the last commit index is told.
+    pub settled_micros: u64,
     /// How often an applied index that moves is stored.
     pub applied_micros: u64,
     /// How long a manager may take to lead before it reports.
@@ -55,7 +57,8 @@ impl Default for Config {
             lanes: 2,
             gather_grace_micros: 20_000,
             resend_micros: 100_000,
-            commit_index_micros: 20_000,
+            commit_index_micros: 100_000,
+            settled_micros: 5_000,
             applied_micros: 50_000,
             manage_micros: 2_000_000,
             stall_micros: 2_000_000,

@@ -103,6 +103,12 @@ impl Replica {
         }
     }
 
+    /// How many of the epoch's newest items are in memory: a leader repeats no others.
+    #[must_use]
+    pub fn items_in_memory(&self) -> usize {
+        self.core.log.len()
+    }
+
     /// The commit index (leader: what it announced last or will next; others: what they heard).
     #[must_use]
     pub fn commit_index(&self) -> OpId {

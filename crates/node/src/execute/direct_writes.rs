@@ -11,26 +11,18 @@ use crate::session::{Request, Session};
 use crate::shard::{Latches, ShardSet};
 use crate::standalone::StandaloneGuard;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::SpareBatch;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
 use smallvec::SmallVec;
-use std::cell::Cell;
 
 /// Writes under the same latches: more are done in several rounds, so that others get their turn.
 const WRITES_MAX: usize = 512;
 
 /// Fewer writes than this go together with the other commands behind them: a batch costs as much as the evaluation of some commands.
 const WRITES_MIN: usize = 4;
-
-/// A batch of more than this is not kept for the next writes.
-const SPARE_BYTES_MAX: usize = 64 << 10;
-
-thread_local! {
-    /// An empty batch with the memory of the one before, for which each would ask several times.
-    static SPARE: Cell<Batch> = Cell::default();
-}
 
 /// What the replies to writes have of values.
 static NO_VALUES: [u64; WRITES_MAX] = [0; WRITES_MAX];
@@ -68,13 +60,9 @@ pub(super) fn write(
     if is_told || local.time.is_stale(now_ms) || latches.writers().any(|writer| writer.is_exhausted()) {
         return none;
     }
-    let mut batch = SPARE.take();
+    let mut batch = SpareBatch::take();
     let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
-    let taken = if count == 0 { None } else { local.store.write(&batch, durability).ok() };
-    if batch.bytes() <= SPARE_BYTES_MAX {
-        batch.reset();
-        SPARE.set(batch);
-    }
+    let taken = if count == 0 { None } else { local.store.write(&*batch, durability).ok() };
     let Some(taken) = taken else {
         // The usual way finds out why, and whether it helps to wait.
         latches.writers().for_each(|writer| writer.refused());

@@ -24,7 +24,7 @@ use crate::session::Request;
 use crate::shard::Latches;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Error, ShardId};
+use kvorum_catalog::{Error, ShardId, SpareBatch};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, Stop};
 use std::cell::{Cell, RefCell};
@@ -66,7 +66,7 @@ pub(crate) struct LocalSite<'n> {
     /// What the writes survive once the replies may be sent.
     pub(super) durability: Durability,
     pub(super) rests: Rests,
-    batch: Batch,
+    batch: SpareBatch,
     /// What the changes of the overlay take in it that wait for it, at most.
     waiting_bytes: u64,
     /// The place of the first request that was evaluated since a batch was written.
@@ -116,7 +116,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     time_used_ms: now_ms,
                     durability: plan.durability,
                     rests: Rests::default(),
-                    batch: Batch::new(),
+                    batch: SpareBatch::take(),
                     waiting_bytes: 0,
                     batch_from: 0,
                     dependents: Vec::new(),
@@ -300,9 +300,10 @@ impl LocalSite<'_> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let batch = std::mem::take(&mut self.batch);
         self.rank_changes.begin(&self.local.ranks);
-        match self.local.store.write(&batch, self.durability) {
+        let written = self.local.store.write(&*self.batch, self.durability);
+        self.batch.reset();
+        match written {
             Ok(commit) => {
                 let sequence = commit.sequence();
                 self.rank_changes.taken(&self.local.ranks);

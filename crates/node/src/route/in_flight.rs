@@ -7,7 +7,8 @@ use crate::execute::{IdempotencyRecord, add_effect, add_element};
 use crate::fetching::Fetching;
 use crate::ranks::RankChanges;
 use crate::runtime::{Completion, now};
-use kvorum_engine::{Attributes, Batch, Durability};
+use kvorum_catalog::SpareBatch;
+use kvorum_engine::{Attributes, Durability};
 use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
 use std::time::Duration;
@@ -75,7 +76,7 @@ impl LeaderExecutor<'_> {
             items.push(Item::default());
         }
         let wall_ms = self.node.inner.time.now();
-        let (mut batch, mut ops, mut rank_changes) = (Batch::new(), Ops::new(), RankChanges::default());
+        let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
         let ranks = &self.node.inner.ranks;
         for item in &items {
             let Some(token) = wait.token() else { break };
@@ -107,7 +108,7 @@ impl LeaderExecutor<'_> {
         if !ops.is_empty() {
             rank_changes.begin(ranks);
             // There was capacity, or it deletes.
-            match self.node.inner.store.write_reserved(&batch, Durability::Synced) {
+            match self.node.inner.store.write_reserved(&*batch, Durability::Synced) {
                 Ok(commit) => {
                     rank_changes.taken(ranks);
                     replica.stored(commit.sequence(), out);
@@ -225,7 +226,7 @@ fn ask_for_reads(
 }
 
 fn writes(item: &Item<'_>) -> WriteSet {
-    let mut writes = WriteSet::new();
+    let mut writes = WriteSet::with_capacity(item.effects.len() + item.elements.len(), item.bytes);
     if item.clears {
         writes.clear();
     }

@@ -246,7 +246,9 @@ impl Leader {
     /// no progress.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let commit_index = self.commit_index(&core.log);
-        let is_settled = self.next == self.committed + 1;
+        // In a short pause of a busy shard the next item tells it for nothing.
+        let is_settled =
+            self.next == self.committed + 1 && now.micros_since(self.moved) >= core.config.settled_micros;
         let is_due = is_settled || now.micros_since(self.told_at) >= core.config.commit_index_micros;
         let news = commit_index != self.told_commit && is_due;
         if news {

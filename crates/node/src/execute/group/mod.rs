@@ -91,7 +91,8 @@ pub(crate) struct Item<'r> {
     pub(crate) record: Option<IdempotencyRecord>,
     /// Items that were pending when it was evaluated on top of them.
     pub(crate) reads: Ops,
-    bytes: usize,
+    /// What its effects and elements take.
+    pub(crate) bytes: usize,
 }
 
 /// A command's reply.

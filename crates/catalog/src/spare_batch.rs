@@ -1,0 +1,68 @@
+//! The batch that a thread uses again and again: a new one would grow four buffers for each write.
+
+use kvorum_engine::Batch;
+use std::cell::Cell;
+use std::ops::{Deref, DerefMut};
+
+/// The memory of a larger batch is not kept.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    static SPARE: Cell<Option<Batch>> = const { Cell::new(None) };
+}
+
+/// A batch whose memory stays with the thread when it is dropped.
+pub struct SpareBatch(Batch);
+
+impl SpareBatch {
+    /// An empty batch.
+    pub fn take() -> SpareBatch {
+        SpareBatch(SPARE.take().unwrap_or_default())
+    }
+
+    /// Empties it.
+    pub fn reset(&mut self) {
+        if self.0.bytes() <= KEPT_BYTES_MAX { self.0.reset() } else { self.0 = Batch::new() }
+    }
+}
+
+impl Drop for SpareBatch {
+    fn drop(&mut self) {
+        self.reset();
+        // A thread that ends keeps nothing.
+        let _ = SPARE.try_with(|spare| spare.set(Some(std::mem::take(&mut self.0))));
+    }
+}
+
+impl Deref for SpareBatch {
+    type Target = Batch;
+
+    fn deref(&self) -> &Batch {
+        &self.0
+    }
+}
+
+impl DerefMut for SpareBatch {
+    fn deref_mut(&mut self) -> &mut Batch {
+        &mut self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::store_on;
+    use kvorum_engine::fs::sim::SimFs;
+    use kvorum_engine::{Attributes, TreeSettings};
+
+    #[test]
+    fn no_batch_has_the_writes_of_another() {
+        let (_store, tree) = store_on(&SimFs::new(1), TreeSettings::with_history());
+        for bytes in [1, KEPT_BYTES_MAX + 1, 1] {
+            let mut batch = SpareBatch::take();
+            assert!(batch.is_empty());
+            batch.put(&tree, b"key", 1, &vec![0; bytes], Attributes::default());
+            assert!(SpareBatch::take().is_empty(), "while the first is in use");
+        }
+    }
+}
