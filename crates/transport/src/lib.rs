@@ -10,6 +10,7 @@ mod certificates;
 mod connect;
 mod connection;
 mod frame;
+mod gather;
 mod handshake;
 mod one_shot;
 mod peers;
@@ -26,6 +27,7 @@ mod types;
 
 pub use certificate_names::{NameField, names};
 pub use certificates::{CertificateStatus, Certificates, Checked, FromFiles};
+pub use gather::gather;
 pub use stats::{PeerStats, TransportStats};
 pub use threads::own_lane;
 pub use types::{

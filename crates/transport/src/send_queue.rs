@@ -3,6 +3,7 @@
 //! A call is *not sent* as long as it waits in the queue, and *lost* from the moment when the writer has taken it: both are decided under one lock.
 
 use crate::frame::{Frame, HEADER_BYTES, Kind};
+use crate::gather::gather;
 use crate::stats::{Counts, add};
 use crate::types::{CallError, Channel, NotSent};
 use bytes::Bytes;
@@ -148,6 +149,9 @@ impl Link {
                 return;
             }
             self.wake.notified().await;
+            if self.lane != Lane::Control {
+                gather(|| self.queued_bytes()).await;
+            }
         }
     }
 

@@ -2,10 +2,10 @@
 //! under one latch and in few items. Reads and writes are in batches of their own: reads need not
 //! wait for what is written at the same time.
 
-use super::forward_batch::ForwardBatch;
+use super::forward_batch::{ForwardBatch, Words};
 use super::forward_codec::{CommandOutcome, ForwardReply};
 use super::leader_executor::LeaderExecutor;
-use super::pipeline::{Begun, Finished};
+use super::pipeline::{Begun, Finished, Rounds};
 use super::waiting::{Answers, Waiting, stripe};
 use crate::execute::group::Command;
 use crate::node::Node;
@@ -14,6 +14,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Confirmation, Moment, StoreId};
+use kvorum_transport::gather;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
@@ -39,6 +40,7 @@ pub(super) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> O
 async fn execute_all(node: Node, at: usize) {
     let Some(cluster) = node.inner.cluster.get() else { return };
     let Some(stripe) = node.inner.batcher.stripes.get(at) else { return };
+    gather(|| stripe.lock().waiting.len()).await;
     let waiting = {
         let mut stripe = stripe.lock();
         stripe.executor = None;
@@ -53,7 +55,7 @@ async fn execute_all(node: Node, at: usize) {
         .zip(replies.drain(..))
         .map(|((_, asks, _), to)| Replies::new(asks.parts.len(), to))
         .collect();
-    let words: Vec<Vec<&[u8]>> = asks.iter().map(|(_, asks, _)| asks.words()).collect();
+    let words: Vec<Words<'_>> = asks.iter().map(|(_, asks, _)| asks.words()).collect();
     let groups = grouped(&node, &asks, &words, &mut replies);
     let mut running = Running::new();
     cluster.with_outbound_data(|| {
@@ -116,9 +118,12 @@ fn begin<'w>(
             Ok(begun) => begun,
             Err(not) => return hand_out(group.told(not.answer(group.commands.len())), 0, replies),
         };
-        let Some(at) = begun.waits_at().filter(|_| group.parts.len() > 1) else {
-            return running.push(Some(Box::pin(finish(here, group, begun))));
+        let Some(at) = begun.waits_at() else {
+            return running.push(Some(Box::pin(settle(here, group, begun.split()))));
         };
+        if group.parts.len() == 1 {
+            return running.push(Some(Box::pin(finish(here, group, begun))));
+        }
         let Cut { before, stuck, first, behind } = group.cut(at);
         let rounds = begun.split();
         let (tell, told) = oneshot::channel();
@@ -132,6 +137,13 @@ fn begin<'w>(
         running.push(Some(Box::pin(go_on(here, stuck, first, begun, told))));
         group = behind;
     }
+}
+
+/// As [`finish`] where nothing waits for the disk, with a future of a fraction of the size.
+async fn settle<'w>(here: LeaderExecutor<'w>, group: Group<'w>, rounds: Rounds) -> (Answered, u64) {
+    let (last, mut all) = here.settled(rounds).await;
+    all.resize(group.commands.len(), CommandOutcome::Again);
+    (group.told(ForwardReply::CommandOutcome { last, all }), 0)
 }
 
 async fn finish<'w>(here: LeaderExecutor<'w>, group: Group<'w>, begun: Begun) -> (Answered, u64) {
@@ -287,7 +299,7 @@ impl<'w> Group<'w> {
 fn grouped<'w>(
     node: &Node,
     asks: &'w [(StoreId, ForwardBatch, Moment)],
-    words: &'w [Vec<&'w [u8]>],
+    words: &'w [Words<'_>],
     replies: &mut [Replies],
 ) -> Vec<Group<'w>> {
     let mut groups: Vec<Group<'w>> = Vec::new();
@@ -322,7 +334,7 @@ fn grouped<'w>(
                     writes,
                     confirmation,
                     until: *until,
-                    commands,
+                    commands: commands.into_vec(),
                     parts: vec![part_of],
                 }),
             }

@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::prefetch::dropped;
 use crate::runtime::{Cluster, now};
 use crate::session::{Outcome, Progress, Request, Session, Watched, has_scan};
+use crate::standalone::ReplicationMode;
 use crate::watched::{Watch, told};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
@@ -80,6 +81,7 @@ impl Node {
         })
     }
 
+    /// The rare ways are boxed: this future is made for every buffer, and is as large as its largest way.
     async fn serve_clustered(
         &self,
         cluster: &Arc<Cluster>,
@@ -99,7 +101,9 @@ impl Node {
                 replies.extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest)).await);
                 continue;
             }
-            self.serve_alone(session, requests, &mut replies).await;
+            if cluster.standalone.replication_mode() != ReplicationMode::Replicated {
+                self.serve_alone(session, requests, &mut replies).await;
+            }
             let Some(first) = requests.get(replies.len()) else { return replies };
             let rest = requests.get(replies.len()..).unwrap_or_default();
             if !self.has(first.namespace) {
@@ -129,7 +133,7 @@ impl Node {
                 continue;
             }
             if router.spans_own(first) {
-                match self.serve_spanning(&router, session, first).await {
+                match Box::pin(self.serve_spanning(&router, session, first)).await {
                     Some(reply) => replies.push(reply),
                     None => replies
                         .extend(self.serve_keys(&router, session, rest.get(..1).unwrap_or_default()).await),
@@ -146,7 +150,7 @@ impl Node {
             };
             let alike = rest.get(..rest.iter().take_while(is_alike).count().max(1)).unwrap_or_default();
             if first.namespace.mode() == Mode::Available {
-                replies.extend(self.serve_available(cluster, session, alike).await);
+                replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
                 continue;
             }
             replies.extend(self.serve_keys(&router, session, alike).await);

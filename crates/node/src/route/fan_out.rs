@@ -29,29 +29,41 @@ impl Router<'_> {
         options: ReadOptions<'_>,
     ) -> Vec<Option<Result<ForwardReply, Setback>>> {
         let Some(nodes) = self.by_leader(parts, options) else { return Vec::new() };
-        let asking = nodes.iter().map(|(to, places)| {
-            let of_node = places.iter().filter_map(|index| parts.get(*index));
-            let asking: Boxed<'_, Result<Vec<ForwardReply>, Setback>> = if *to == self.cluster.me {
-                Box::pin(self.execute_here(forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node)))
-            } else {
-                let body = self.encode_for(*to, of_node);
-                Box::pin(self.ask_node(*to, parts, places, body))
-            };
-            asking
-        });
-        let answered = join(asking.collect()).await;
         let mut all: Vec<Option<Result<ForwardReply, Setback>>> = parts.iter().map(|_| None).collect();
-        for ((_, places), answers) in nodes.iter().zip(answered) {
+        let mut place = |(_, places): &Asked, answers: Result<Vec<ForwardReply>, Setback>| {
             let mut answers = answers.map(Vec::into_iter);
             for index in places {
-                let answer = match &mut answers {
+                let Some(slot) = all.get_mut(*index) else { continue };
+                *slot = Some(match &mut answers {
                     Ok(answers) => answers.next().ok_or(Setback::Lost),
                     Err(setback) => Err(*setback),
-                };
-                all.get_mut(*index).into_iter().for_each(|slot| *slot = Some(answer.clone()));
+                });
             }
+        };
+        if let [only] = nodes.as_slice() {
+            place(only, self.ask_leader(only, parts).await);
+        } else {
+            let asking =
+                nodes.iter().map(|asked| -> Boxed<'_, _> { Box::pin(self.ask_leader(asked, parts)) });
+            let answered = join(asking.collect()).await;
+            nodes.iter().zip(answered).for_each(|(asked, answers)| place(asked, answers));
         }
         all
+    }
+
+    async fn ask_leader(
+        &self,
+        (to, places): &Asked,
+        parts: &[Part<'_>],
+    ) -> Result<Vec<ForwardReply>, Setback> {
+        let of_node = || places.iter().filter_map(|index| parts.get(*index));
+        if *to == self.cluster.me {
+            let asked = forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node());
+            self.execute_here(asked).await
+        } else {
+            let body = self.encode_for(*to, of_node());
+            self.ask_node(*to, parts, places, body).await
+        }
     }
 
     /// The body that asks a node for these parts, with this node's word for what they read.

@@ -10,6 +10,7 @@
 //! for what it reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
+use super::partial_replies::said_bytes;
 use super::split::Part;
 use crate::codec::{Bad, Reader, put_count};
 use crate::execute::group::Command;
@@ -17,6 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_model::{Args, CommandSpec, ErrorReply, resolve_forwarded};
 use kvorum_sync::Epoch;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// The version of these bodies without epochs; version 1 are asks of one shard, version 3 lists of subscriptions.
@@ -33,6 +35,9 @@ pub(super) fn is_batch(body: &[u8]) -> bool {
     matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS)))
 }
 
+/// The words of a batch. Here and in [`ForwardBatch`], one short command needs no memory of its own.
+pub(super) type Words<'b> = SmallVec<[&'b [u8]; 3]>;
+
 /// What a command takes beside its words, about.
 const COMMAND_BYTES: usize = 28;
 
@@ -42,13 +47,13 @@ pub(crate) struct ForwardBatch {
     body: Bytes,
     /// How long the caller will wait, in milliseconds.
     pub(super) timeout_ms: u32,
-    pub(super) parts: Vec<Asked>,
+    pub(super) parts: SmallVec<[Asked; 1]>,
     /// For each command, behind which word it ends.
-    ends: Vec<usize>,
+    ends: SmallVec<[usize; 2]>,
     /// Where words lie in the body.
-    words: Vec<Range<usize>>,
+    words: SmallVec<[Range<usize>; 3]>,
     /// For each command its entry in the command table, if this node has found it already; else empty.
-    specs: Vec<&'static CommandSpec>,
+    specs: SmallVec<[&'static CommandSpec; 2]>,
 }
 
 /// Commands of one shard.
@@ -69,7 +74,7 @@ pub(super) fn for_own_node<'p, 'r: 'p>(
     let bytes = pieces().flat_map(|piece| &piece.words).map(|word| word.len()).sum();
     let mut body = BytesMut::with_capacity(bytes);
     let count = pieces().count();
-    let (mut ends, mut words) = (Vec::with_capacity(count), Vec::with_capacity(3 * count));
+    let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
     for piece in pieces() {
         for word in &piece.words {
             let start = body.len();
@@ -129,7 +134,7 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, Bad> {
         _ => return Err(Bad("version 2 or 4 of forwarded commands")),
     };
     let timeout_ms = from.word()?;
-    let (mut parts, mut ends, mut words) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut parts, mut ends, mut words) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
     while !from.is_done() {
         let shard = ShardId { namespace: from.short()?, index: from.short()? };
         let epoch = if has_epochs { Epoch::new(from.word()?).ok_or(Bad("an epoch"))? } else { Epoch::ZERO };
@@ -150,12 +155,12 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, Bad> {
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
         parts.push(Asked { shard, epoch, commands: first..ends.len() });
     }
-    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: Vec::new() })
+    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new() })
 }
 
 impl ForwardBatch {
     /// All words, one command's behind the other's.
-    pub(super) fn words(&self) -> Vec<&[u8]> {
+    pub(super) fn words(&self) -> Words<'_> {
         self.words.iter().map(|word| self.body.get(word.clone()).unwrap_or_default()).collect()
     }
 
@@ -171,7 +176,7 @@ impl ForwardBatch {
         &self,
         part: &Asked,
         words: &'w [&'w [u8]],
-    ) -> Result<Vec<Command<'w>>, ErrorReply> {
+    ) -> Result<SmallVec<[Command<'w>; 4]>, ErrorReply> {
         let known = self.specs.get(part.commands.clone()).unwrap_or_default();
         let mut known = known.iter().copied();
         let resolved = |words: &'w [&'w [u8]]| {
@@ -206,7 +211,11 @@ impl ForwardBatch {
 
 /// The body that answers.
 pub(super) fn encode_answers(answers: &[ForwardReply]) -> Bytes {
-    let mut to = BytesMut::with_capacity(COMMAND_BYTES * answers.len());
+    let bytes_of = |answer: &ForwardReply| match answer {
+        ForwardReply::CommandOutcome { all, .. } => COMMAND_BYTES * all.len() + said_bytes(all) as usize,
+        _ => COMMAND_BYTES,
+    };
+    let mut to = BytesMut::with_capacity(answers.iter().map(bytes_of).sum());
     answers.iter().for_each(|answer| answer.put(&mut to));
     to.freeze()
 }

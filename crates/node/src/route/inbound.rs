@@ -41,7 +41,8 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         return Ok(forward_batch::encode_answers(&answers));
     }
     let ask = decode_ask(body).map_err(lacks)?;
-    let mut answer = answered(node, &ask).await;
+    // Boxed: its future is large, and batches need none of it.
+    let mut answer = Box::pin(answered(node, &ask)).await;
     publish_for(node, from, std::slice::from_mut(&mut answer));
     let answer = answer.encode();
     if answer.len() > FRAME_BYTES_MAX {

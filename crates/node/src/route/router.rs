@@ -28,7 +28,6 @@ use kvorum_control::Change;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Moment, OpId, StoreId};
 use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
-use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -110,9 +109,8 @@ impl Router<'_> {
                 partial_replies::note(&mut done, part.shard, said.len());
                 pieces += said.len() as u64;
             }
-            let refusal = self.refusal(part.shard);
             for (piece, said) in part.pieces.iter().zip(said) {
-                merging.add(piece, said, &refusal);
+                merging.add(piece, said, || self.refusal(part.shard));
             }
         }
         if is_done {
@@ -131,21 +129,29 @@ impl Router<'_> {
         requests: &[Request<'_>],
         options: ReadOptions<'_>,
     ) -> Vec<(Vec<CommandOutcome>, u64)> {
-        let namespaces: Vec<NamespaceId> =
-            parts.iter().filter_map(|part| namespace_of(part, requests)).collect();
         let mut first = self.first_answers(parts, options).await.into_iter();
-        let runs = parts.iter().zip(namespaces).map(|(part, namespace)| {
-            let first = first.next().flatten();
-            let run: Boxed<'_, _> = match first {
+        let mut outcomes = Vec::with_capacity(parts.len());
+        // Nearly always the first try answers all.
+        let mut retries: Vec<Boxed<'_, _>> = Vec::new();
+        for (at, part) in parts.iter().enumerate() {
+            match first.next().flatten() {
                 Some(Ok(ForwardReply::CommandOutcome { all, last })) if is_whole(part, &all) => {
                     options.replied.fetch_add(said_bytes(&all), Relaxed);
-                    Box::pin(ready((all, last)))
+                    outcomes.push((all, last));
                 }
-                first => Box::pin(self.part(part, namespace, options, first)),
-            };
-            run
-        });
-        join(runs.collect()).await
+                first => {
+                    outcomes.push((Vec::new(), 0));
+                    let Some(namespace) = namespace_of(part, requests) else { continue };
+                    retries.push(Box::pin(
+                        async move { (at, self.part(part, namespace, options, first).await) },
+                    ));
+                }
+            }
+        }
+        for (at, outcome) in join(retries).await {
+            set(&mut outcomes, at, outcome);
+        }
+        outcomes
     }
 
     /// Executes a part, piece by piece, or continues after a first try. Answers the outcomes of its
@@ -483,7 +489,7 @@ fn ask_again(all: &mut [CommandOutcome], is_remembered: bool) -> Setback {
     }
 }
 
-fn set(said: &mut [CommandOutcome], at: usize, one: CommandOutcome) {
+fn set<T>(said: &mut [T], at: usize, one: T) {
     if let Some(index) = said.get_mut(at) {
         *index = one;
     }

@@ -71,7 +71,7 @@ impl Router<'_> {
                 ReplicationMode::Standalone if kept.is_some_and(Namespace::is_in_use) => {
                     return ExecutionSite::Standalone;
                 }
-                ReplicationMode::Standalone => _ = self.leader(first, None).await,
+                ReplicationMode::Standalone => _ = Box::pin(self.leader(first, None)).await,
                 ReplicationMode::Unknown => {}
             }
             match attempt.next(millis(), Setback::NoLeader) {

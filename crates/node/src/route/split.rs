@@ -9,7 +9,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     Args, CommandSpec, Effects, ErrorReply, Publication, Record, Reply, Run, Stop, View, evaluate,
 };
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 /// A command, or what of it concerns one shard.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ impl Piece<'_> {
 #[derive(Debug)]
 pub(crate) struct Part<'r> {
     pub(crate) shard: ShardId,
-    pub(crate) pieces: Vec<Piece<'r>>,
+    pub(crate) pieces: SmallVec<[Piece<'r>; 2]>,
 }
 
 /// A buffer's commands, cut.
@@ -97,7 +97,8 @@ impl<'r> Parts<'r> {
     /// Cuts the requests: those with keys, and those whose reply follows from their words.
     pub(crate) fn of(requests: &[Request<'r>]) -> Parts<'r> {
         let merging = Merging { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
-        let mut parts = Parts { parts: Vec::new(), merging };
+        let shards = requests.first().map_or(0, |first| first.namespace.shards().into());
+        let mut parts = Parts { parts: Vec::with_capacity(requests.len().min(shards)), merging };
         for (at, request) in requests.iter().enumerate() {
             let slot = parts.add(at, request);
             parts.merging.slots.push(slot);
@@ -162,7 +163,7 @@ impl<'r> Parts<'r> {
     fn push(&mut self, shard: ShardId, piece: Piece<'r>) {
         match self.parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.pieces.push(piece),
-            None => self.parts.push(Part { shard, pieces: vec![piece] }),
+            None => self.parts.push(Part { shard, pieces: smallvec![piece] }),
         }
     }
 }
@@ -170,14 +171,19 @@ impl<'r> Parts<'r> {
 impl Merging {
     /// Takes the outcome of a piece. `Again` is final here: `refusal` says that the piece was
     /// surely not executed.
-    pub(crate) fn add(&mut self, piece: &Piece<'_>, mut said: CommandOutcome, refusal: &ErrorReply) {
+    pub(crate) fn add(
+        &mut self,
+        piece: &Piece<'_>,
+        mut said: CommandOutcome,
+        refusal: impl FnOnce() -> ErrorReply,
+    ) {
         let unknown = || unknown(piece.spec);
         let Some(slot) = self.slots.get_mut(piece.at) else { return };
         let (missing, merged, failed, done) = match slot {
             Slot::Whole(reply) => {
                 *reply = Some(match said {
                     CommandOutcome::Reply(said) => said,
-                    CommandOutcome::Again => Reply::Error(refusal.clone()),
+                    CommandOutcome::Again => Reply::Error(refusal()),
                     CommandOutcome::Unknown => Reply::Error(unknown()),
                 });
                 return;
@@ -217,7 +223,7 @@ impl Merging {
                 "ERR the nodes of this cluster do not agree on what {} answers",
                 piece.spec.name
             ))),
-            (CommandOutcome::Again, _) => Failure::NotDone(refusal.clone()),
+            (CommandOutcome::Again, _) => Failure::NotDone(refusal()),
             (CommandOutcome::Unknown, _) => Failure::Unknown(unknown()),
         };
         let gravity = |failure: &Failure| match failure {

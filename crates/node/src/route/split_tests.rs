@@ -39,7 +39,7 @@ fn merge(parts: Parts<'_>, execute: impl Fn(&Piece<'_>) -> CommandOutcome) -> Ve
     let Parts { parts, mut merging } = parts;
     for part in parts.iter().rev() {
         for piece in &part.pieces {
-            merging.add(piece, execute(piece), &refusal());
+            merging.add(piece, execute(piece), refusal);
         }
     }
     merging.into_replies()

@@ -8,13 +8,16 @@ use kvorum_catalog::ShardId;
 use kvorum_engine::Sequence;
 use kvorum_replica::{Done, Send, wire};
 use kvorum_sync::{Lane, Message, StoreId, Token};
-use kvorum_transport::{Channel, own_lane};
+use kvorum_transport::{Channel, gather, own_lane};
 use std::cell::RefCell;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// A frame goes out as soon as it is that long.
 const FRAME_BYTES: usize = 256 << 10;
+
+/// The memory that a frame begins with: that of a few small items.
+const FRAME_START_BYTES: usize = 1 << 10;
 
 /// What is wanted and was not done yet.
 struct Outbound {
@@ -130,6 +133,8 @@ impl Cluster {
         runtime.spawn(async move {
             let mut commit_leader = Some(commit_leader);
             while let Some(now) = commit_leader {
+                gather(|| cluster.store.visible()).await;
+                // The lanes gather for as long. Their frames leave first, so that followers sync at the same time.
                 tokio::task::yield_now().await;
                 commit_leader = now.lead(&cluster.store, &mut |pumped| cluster.pumped(&pumped));
             }
@@ -189,7 +194,7 @@ impl Outbound {
         let is_data = |lane: Lane| lane != Lane::Control;
         let goes = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
         self.frames.iter().position(goes).unwrap_or_else(|| {
-            self.frames.push(Frame { to, lane, bytes: Vec::new() });
+            self.frames.push(Frame { to, lane, bytes: Vec::with_capacity(FRAME_START_BYTES) });
             self.frames.len() - 1
         })
     }
