@@ -58,6 +58,11 @@ impl Batch {
         Batch::default()
     }
 
+    /// An empty batch with memory for operations of so many [bytes](Batch::bytes).
+    pub fn with_capacity(bytes: usize) -> Batch {
+        Batch { record: Vec::with_capacity(bytes), ..Batch::default() }
+    }
+
     /// Writes a value at a version.
     pub fn put(&mut self, tree: &Tree, key: &[u8], version: Version, value: &[u8], attributes: Attributes) {
         self.longest_value = self.longest_value.max(value.len() as u64);

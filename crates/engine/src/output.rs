@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes gathered before they are handed to the file system.
-const WRITE_BUFFER_BYTES: usize = 1 << 20;
+/// Bytes gathered before they are handed to the file system. Each file has a buffer of its own, whose pages cost more than the calls that a larger one saves.
+const WRITE_BUFFER_BYTES: usize = 192 << 10;
 
 /// The temporary file, and what was not yet handed to it. Dropped before [`Output::finish`] it removes the file.
 pub(crate) struct Output {

@@ -191,7 +191,9 @@ fn data_batch(
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<Batch> {
-    let mut batch = Batch::new();
+    // A record is about as long as the pieces. Growing it would copy it several times, into fresh pages.
+    let bytes: usize = pieces.iter().map(|(_, payload)| payload.len()).sum();
+    let mut batch = Batch::with_capacity(bytes + bytes / 8);
     let strange = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
     let wanted = |version: u64| version > floor.version() && version <= ceiling.version();
     for (_, payload) in pieces {
