@@ -13,7 +13,7 @@ const KEYS_MIN: usize = 4;
 /// More would displace each other before they are looked up.
 const KEYS_MAX: usize = 256;
 
-pub(super) fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl Fn() -> K) {
+pub(crate) fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl Fn() -> K) {
     if keys().take(KEYS_MIN).count() == KEYS_MIN {
         let hashes: SmallVec<[u64; 64]> =
             keys().take(KEYS_MAX).map(|key| with_user_key(key, key_hash)).collect();

@@ -8,7 +8,7 @@ mod code;
 mod counted_node;
 mod direct_reads;
 mod direct_writes;
-mod early_loads;
+pub(crate) mod early_loads;
 mod elements;
 mod evaluation;
 pub(crate) mod group;

@@ -19,11 +19,11 @@ pub(crate) use changes::{RankChanges, version_in};
 pub(crate) use known_set::Scanned;
 pub(crate) use voids::{Void, behind};
 
+use hashbrown::HashMap;
 use known_set::KnownSet;
 use kvorum_engine::{TreeId, Version};
 use kvorum_model::Incarnation;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// A part of the memory setting, at most.

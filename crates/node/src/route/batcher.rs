@@ -7,6 +7,7 @@ use super::forward_codec::{CommandOutcome, ForwardReply};
 use super::leader_executor::LeaderExecutor;
 use super::pipeline::{Begun, Finished, Rounds};
 use super::waiting::{Answers, Waiting, stripe};
+use crate::execute::early_loads;
 use crate::execute::group::Command;
 use crate::node::Node;
 use crate::runtime::now;
@@ -57,6 +58,8 @@ async fn execute_all(node: Node, at: usize) {
         .collect();
     let words: Vec<Words<'_>> = asks.iter().map(|(_, asks, _)| asks.words()).collect();
     let groups = grouped(&node, &asks, &words, &mut replies);
+    let reads = || groups.iter().filter(|group| !group.writes).flat_map(|group| &group.commands);
+    early_loads::load(&node.inner.store, || reads().flat_map(|(spec, args)| spec.keys_of(*args)));
     let mut running = Running::new();
     cluster.with_outbound_data(|| {
         for group in groups {
