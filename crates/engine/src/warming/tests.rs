@@ -131,3 +131,21 @@ fn broken_rules_are_caught() {
     assert!(!a_write_meanwhile_is_seen(|| mutate(Some(Mutation::WarmedOverWrite))));
     mutate(None);
 }
+
+/// Regression: each pop looked up the version of its collection as a reader does, so a store that only popped was warmed again and again.
+#[test]
+fn versions_that_writers_look_up_are_no_reason_to_warm() {
+    let (_dir, store, tree) = store(16 << 20);
+    put(&store, &tree, 0..KEYS, 1);
+    store.flush().unwrap();
+    work(&store);
+    for version in 2..2 + 2 * COST_MIN {
+        put(&store, &tree, 0..1, version);
+        let found = tree.version_to_write(&0_u32.to_be_bytes()).unwrap();
+        assert!(matches!(found, crate::view::Cached::Ready(Some(found)) if found.version == version));
+    }
+    work(&store);
+    let before = lookups(&store);
+    (1..KEYS).for_each(|key| assert_eq!(version(&tree, key), Some(1)));
+    assert!(lookups(&store) - before > u64::from(KEYS) / 2);
+}

@@ -314,6 +314,12 @@ impl Run {
                 "key {key} of tree {index}, {view:?}"
             );
             let version = tree.version_of(&[key], view).expect("readable");
+            if is_newest
+                && answer.is_some()
+                && let Cached::Ready(found) = tree.version_to_write(&[key]).expect("readable")
+            {
+                assert_eq!(found.map(|f| (f.version, f.kind)), version.map(|f| (f.version, f.kind)));
+            }
             assert_eq!(
                 version.map(|f| f.version).filter(|_| answer.is_some()),
                 answer.as_ref().map(|(v, _)| *v)

@@ -346,6 +346,7 @@ fn play(text: &str) -> String {
         gather_grace_micros: 0,
         resend_micros: 1_000,
         commit_index_micros: 0,
+        settled_micros: 0,
         applied_micros: 0,
         ask_micros: 0,
         window_items: 4,

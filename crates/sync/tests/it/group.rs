@@ -36,6 +36,7 @@ pub(crate) fn config() -> Config {
         gather_grace_micros: 0,
         resend_micros: 1,
         commit_index_micros: 0,
+        settled_micros: 0,
         applied_micros: 0,
         ask_micros: 1,
         ..Config::default()

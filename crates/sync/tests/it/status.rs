@@ -159,3 +159,20 @@ fn holders_of_an_item_are_counted_by_acknowledgements_and_over_epochs() {
     group.settle();
     assert_eq!(held(&group, 2, first), Some(Holders { leader: true, others: 2 }));
 }
+
+#[test]
+fn the_last_commit_index_is_told_after_a_pause_and_not_within_one() {
+    let mut group = Group::led(&Config {
+        commit_index_micros: 1_000_000,
+        settled_micros: 12_000,
+        resend_micros: 1_000_000,
+        ..config()
+    });
+    assert_eq!(group.propose(1, &[]), Some(op(1, 1)));
+    group.run();
+    group.settle();
+    assert_eq!(group.replica(1).commit_index(), op(1, 1));
+    assert!(group.replica(2).commit_index() < op(1, 1), "after 8 ms the next item may still tell it");
+    group.settle();
+    assert_eq!(group.replica(2).commit_index(), op(1, 1));
+}
