@@ -36,7 +36,7 @@ class Server:
     def __init__(self, name: str, folder: str, *flags: str):
         self.name, self.port, self.data = name, free_ports(1)[0], os.path.join(folder, name)
         os.mkdir(self.data)
-        port = str(self.port)
+        port, self.resp = str(self.port), f"127.0.0.1:{self.port}"
         words = {
             "kvorum": lambda: [program(), "serve", "--data", f"{self.data}/data", "--resp", f"127.0.0.1:{port}", "--http", "127.0.0.1:0", "--durability", "written"],
             "redis": lambda: ["redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--save", "", "--appendonly", "yes", "--appendfsync", "everysec"],
