@@ -9,7 +9,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     Args, CommandSpec, Effects, ErrorReply, Publication, Record, Reply, Run, Stop, View, evaluate,
 };
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A command, or what of it concerns one shard.
 #[derive(Debug, Clone)]
@@ -163,7 +163,7 @@ impl<'r> Parts<'r> {
     fn push(&mut self, shard: ShardId, piece: Piece<'r>) {
         match self.parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.pieces.push(piece),
-            None => self.parts.push(Part { shard, pieces: smallvec![piece] }),
+            None => self.parts.push(Part { shard, pieces: smallvec::smallvec![piece] }),
         }
     }
 }
