@@ -163,9 +163,9 @@ fn holders_of_an_item_are_counted_by_acknowledgements_and_over_epochs() {
 #[test]
 fn the_last_commit_index_is_told_after_a_pause_and_not_within_one() {
     let mut group = Group::led(&Config {
-        commit_index_micros: 1_000_000,
+        commit_index_micros: u64::MAX,
         settled_micros: 12_000,
-        resend_micros: 1_000_000,
+        resend_micros: 60_000_000,
         ..config()
     });
     assert_eq!(group.propose(1, &[]), Some(op(1, 1)));
