@@ -16,9 +16,6 @@ use tokio::runtime::Handle;
 /// A frame goes out as soon as it is that long.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The memory that a frame begins with: that of a few small items.
-const FRAME_START_BYTES: usize = 1 << 10;
-
 /// What is wanted and was not done yet.
 struct Outbound {
     /// Whose members want it. Tests have many nodes on one thread.
@@ -194,7 +191,7 @@ impl Outbound {
         let is_data = |lane: Lane| lane != Lane::Control;
         let goes = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
         self.frames.iter().position(goes).unwrap_or_else(|| {
-            self.frames.push(Frame { to, lane, bytes: Vec::with_capacity(FRAME_START_BYTES) });
+            self.frames.push(Frame { to, lane, bytes: Vec::new() });
             self.frames.len() - 1
         })
     }
