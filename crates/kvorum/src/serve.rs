@@ -84,8 +84,9 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.resp_cluster = settings.resp_cluster.as_deref().map(resolve).transpose()?;
     server.advertise.clone_from(&settings.advertise);
     server.http = settings.http.as_deref().map(resolve).transpose()?;
-    if settings.threads > 0 {
-        server.threads = settings.threads;
+    match settings.threads {
+        0 => server.threads_follow_load = true,
+        threads => server.threads = threads,
     }
     server.requirepass.clone_from(&settings.requirepass);
     server.users_file.clone_from(&settings.users_file);

@@ -102,6 +102,7 @@ fn server(about: &About<'_>, out: &mut String) -> std::fmt::Result {
         write!(out, "http_port:{}\r\n", http.port())?;
     }
     write!(out, "network_threads:{}\r\n", shared.settings().threads)?;
+    write!(out, "network_threads_active:{}\r\n", shared.threads.active())?;
     write!(out, "uptime_in_seconds:{}\r\nuptime_in_days:{}\r\n", uptime.as_secs(), uptime.as_secs() / 86_400)
 }
 
@@ -200,7 +201,7 @@ fn replication(about: &About<'_>, out: &mut String) -> std::fmt::Result {
 }
 
 fn cpu(_: &About<'_>, out: &mut String) -> std::fmt::Result {
-    let Some((user, system)) = cpu_seconds() else { return Ok(()) };
+    let Some((user, system)) = crate::cores::cpu_seconds() else { return Ok(()) };
     write!(out, "used_cpu_sys:{system:.2}\r\nused_cpu_user:{user:.2}\r\n")
 }
 
@@ -250,17 +251,6 @@ fn of_proc(path: &str, name: &str) -> u64 {
     let status = std::fs::read_to_string(path).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
     line.split_whitespace().next().and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) * 1024
-}
-
-/// CPU time of this process in user and system mode, in seconds.
-pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
-    /// The unit of `/proc/*/stat` on every Linux that Rust's standard library supports.
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The program's name, in parentheses, may contain spaces.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut seconds = || fields.next()?.parse::<f64>().ok().map(|ticks| ticks / TICKS_PER_SECOND);
-    Some((seconds()?, seconds()?))
 }
 
 fn human(bytes: u64) -> String {

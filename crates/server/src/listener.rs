@@ -11,7 +11,7 @@ use crate::settings::ServerSettings;
 use crate::shared::{LiveSettings, Shared, ShutdownHandle};
 use crate::time;
 use crate::tls::ClientTls;
-use crate::worker::{self, Arrival, Worker};
+use crate::worker::{self, Arrival};
 use kvorum_node::Node;
 use kvorum_node::certificates::Certificates;
 use std::io;
@@ -170,7 +170,6 @@ impl Bound {
     /// Serves `node` until `SHUTDOWN` or the handle stops it, then answers what has been read and
     /// closes the connections. Blocks. The node stays open.
     pub fn run(mut self, node: Node) -> Result<(), ServeError> {
-        let threads = self.threads();
         let audit = match self.audit.take() {
             Some(opened) => opened,
             None => self.open_audit(&node)?,
@@ -184,14 +183,7 @@ impl Bound {
         http::answer_other_nodes(&shared);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(acl::prepare(&shared)).map_err(io::Error::other)?;
-        let start = |number| worker::start(number, Arc::clone(&shared), self.tidy);
-        let of_node = shared.node.network_threads().iter();
-        let mut started: Vec<_> =
-            of_node.map(|thread| worker::start_on(thread, Arc::clone(&shared), self.tidy)).collect();
-        if started.is_empty() {
-            started = (0..threads).map(start).collect::<io::Result<_>>()?;
-        }
-        let (workers, senders): (Vec<Worker>, _) = started.into_iter().unzip();
+        let (workers, senders) = worker::start_all(&shared, self.tidy)?;
         let accepting = runtime.block_on(accept_all(&shared, self.listeners, senders));
         for worker in workers {
             worker.join(&runtime)?;

@@ -15,7 +15,7 @@ const KEPT_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 const KEPT_BUFFERS_MAX: usize = 64;
 
 /// What the connections of one thread share: a pool of buffers, and the number of active ones. Only
-/// this thread uses it, so the locks are never contended.
+/// this thread uses it, and those of its connections that have moved to another, so the locks are seldom contended.
 #[derive(Default)]
 pub(crate) struct Local {
     busy: AtomicUsize,

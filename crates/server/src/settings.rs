@@ -47,6 +47,8 @@ pub struct ServerSettings {
     pub http: Option<SocketAddr>,
     /// Worker threads.
     pub threads: usize,
+    /// Whether connections of the Redis protocol gather on as few of them as the load needs.
+    pub threads_follow_load: bool,
     /// The password of the user `default`, until `ACL` changes that user.
     pub requirepass: Option<String>,
     /// The ACL file. Its users are taken over if there are none yet.
@@ -122,6 +124,7 @@ impl Default for ServerSettings {
             advertise: None,
             http: Some((Ipv4Addr::LOCALHOST, 8379).into()),
             threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            threads_follow_load: false,
             requirepass: None,
             users_file: None,
             reset_default_user: false,

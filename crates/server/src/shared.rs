@@ -19,6 +19,7 @@ use crate::request_ids::RequestIds;
 use crate::settings::{Highest, ServerSettings};
 use crate::slow_log::SlowLog;
 use crate::tally::Tally;
+use crate::threads::Threads;
 use crate::tls::ClientTls;
 use crate::tokens::Tokens;
 use crate::wait_queues::WaitQueues;
@@ -155,6 +156,7 @@ pub(crate) struct Shared {
     pub(crate) latency: Latency,
     pub(crate) shutdown: ShutdownHandle,
     pub(crate) started: Instant,
+    pub(crate) threads: Threads,
     /// TLS for clients; `None`: all connections are plain.
     pub(crate) certificates: Option<Arc<Certificates<ClientTls>>>,
     settings: LiveSettings,
@@ -205,6 +207,7 @@ impl Shared {
             latency: Latency::default(),
             shutdown,
             started: crate::time::now(),
+            threads: Threads::default(),
             certificates: None,
             settings,
         }

@@ -2,10 +2,12 @@
 
 use bytes::BytesMut;
 use std::io::{self, BufRead as _, IoSlice, Write as _};
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server;
 
@@ -49,6 +51,21 @@ impl Stream {
             Stream::Plain(socket) => socket,
             Stream::Tls(tls) => tls.inner.get_ref().0,
         }
+    }
+
+    /// Has another runtime watch the socket, which keeps its descriptor. After an error the connection works as before.
+    pub(crate) fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(tls) => tls.inner.get_mut().0,
+        };
+        let _entered = runtime.enter();
+        // The TLS layer does not give its socket away: a duplicate stands in for it, and stays if the socket can't be taken over.
+        let duplicate = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        if let Ok(moved) = std::mem::replace(socket, duplicate).into_std().and_then(TcpStream::from_std) {
+            *socket = moved;
+        }
+        Ok(())
     }
 
     /// Sends as much as the client takes at once. After `WouldBlock` the same bytes must be given

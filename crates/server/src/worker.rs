@@ -5,6 +5,7 @@ use crate::endpoint::Endpoint;
 use crate::local::Local;
 use crate::memory::Reservation;
 use crate::shared::Shared;
+use crate::threads::Thread;
 use crate::{http, resp, socket, tls};
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +13,7 @@ use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -61,31 +62,35 @@ impl Worker {
     }
 }
 
-/// Starts a worker on a thread of the node.
-pub(crate) fn start_on(
-    thread: &Handle,
-    shared: Arc<Shared>,
+/// Starts the workers, on the threads of the node if it has any. Each takes connections from its sender.
+pub(crate) fn start_all(
+    shared: &Arc<Shared>,
     tidy: Option<fn()>,
-) -> (Worker, mpsc::Sender<Arrival>) {
-    let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-    (Worker::Task(thread.spawn(serve(shared, tidy, arrivals))), sender)
+) -> io::Result<(Vec<Worker>, Vec<mpsc::Sender<Arrival>>)> {
+    let (settings, of_node) = (shared.settings(), shared.node.network_threads());
+    let own = if of_node.is_empty() { settings.threads.max(1) } else { 0 };
+    let own: Vec<Runtime> = (0..own).map(runtime).collect::<io::Result<_>>()?;
+    let handles = of_node.iter().chain(own.iter().map(Runtime::handle)).cloned();
+    let threads = shared.threads.begin(handles, settings.threads_follow_load);
+    let mut own = own.into_iter();
+    let start = |thread: &Arc<Thread>| {
+        let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let serving = serve(Arc::clone(shared), Arc::clone(thread), tidy, arrivals);
+        let worker = match own.next() {
+            Some(runtime) => {
+                let builder = std::thread::Builder::new().name(format!("net-{}", thread.number));
+                Worker::Thread(builder.spawn(move || runtime.block_on(serving))?)
+            }
+            None => Worker::Task(thread.runtime.spawn(serving)),
+        };
+        Ok((worker, sender))
+    };
+    threads.iter().map(start).collect()
 }
 
-/// Starts a worker on a thread of its own.
-pub(crate) fn start(
-    number: usize,
-    shared: Arc<Shared>,
-    tidy: Option<fn()>,
-) -> io::Result<(Worker, mpsc::Sender<Arrival>)> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .max_blocking_threads(COLD_READERS_MAX)
-        .thread_name(format!("cold-{number}"))
-        .build()?;
-    let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-    let run = move || runtime.block_on(serve(shared, tidy, arrivals));
-    let thread = std::thread::Builder::new().name(format!("net-{number}")).spawn(run)?;
-    Ok((Worker::Thread(thread), sender))
+fn runtime(number: usize) -> io::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().max_blocking_threads(COLD_READERS_MAX).thread_name(format!("cold-{number}")).build()
 }
 
 async fn tidied(tidy: fn(), local: Arc<Local>) {
@@ -101,12 +106,17 @@ async fn tidied(tidy: fn(), local: Arc<Local>) {
     }
 }
 
-async fn serve(shared: Arc<Shared>, tidy: Option<fn()>, mut arrivals: mpsc::Receiver<Arrival>) {
-    let local = Arc::new(Local::default());
+async fn serve(
+    shared: Arc<Shared>,
+    thread: Arc<Thread>,
+    tidy: Option<fn()>,
+    mut arrivals: mpsc::Receiver<Arrival>,
+) {
+    let local = &thread.local;
     // They end with it, also on a thread that lives on.
     let mut tasks = JoinSet::new();
     if let Some(tidy) = tidy {
-        tasks.spawn(tidied(tidy, Arc::clone(&local)));
+        tasks.spawn(tidied(tidy, Arc::clone(local)));
     }
     loop {
         let arrival = tokio::select! {
@@ -114,7 +124,7 @@ async fn serve(shared: Arc<Shared>, tidy: Option<fn()>, mut arrivals: mpsc::Rece
             Some(_) = tasks.join_next() => continue,
         };
         let Some(arrival) = arrival else { break };
-        if let Err(error) = take(&shared, &local, arrival, &mut tasks) {
+        if let Err(error) = take(&shared, &thread, arrival, &mut tasks) {
             shared.clients.leave_place();
             tracing::debug!("a connection was lost before it was served: {error}");
         }
@@ -127,7 +137,7 @@ async fn serve(shared: Arc<Shared>, tidy: Option<fn()>, mut arrivals: mpsc::Rece
 
 fn take(
     shared: &Arc<Shared>,
-    local: &Arc<Local>,
+    thread: &Arc<Thread>,
     arrival: Arrival,
     tasks: &mut JoinSet<()>,
 ) -> io::Result<()> {
@@ -135,7 +145,7 @@ fn take(
     let local_address = arrival.stream.local_addr()?;
     let descriptor = arrival.stream.as_raw_fd();
     let stream = tokio::net::TcpStream::from_std(arrival.stream)?;
-    let (shared, local) = (Arc::clone(shared), Arc::clone(local));
+    let (shared, thread) = (Arc::clone(shared), Arc::clone(thread));
     let place = Place(Arc::clone(&shared));
     let Arrival { peer, endpoint, denied, .. } = arrival;
     let account = shared.memory.account(peer);
@@ -150,7 +160,7 @@ fn take(
                 let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
                 let certificates = shared.certificates.as_ref().map(|known| known.in_use());
                 client.set_certificate(certificates.and_then(|known| known.user_names(&stream)));
-                resp::serve(stream, Arc::clone(&shared), local, Arc::clone(&client), reservation).await;
+                resp::serve(stream, Arc::clone(&shared), thread, Arc::clone(&client), reservation).await;
             });
             account.set_task(task.clone());
             Clients::set_task(&known, task);
@@ -160,7 +170,7 @@ fn take(
             let task = tasks.spawn(async move {
                 let _place = place;
                 let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
-                http::serve(stream, shared, local, known).await;
+                http::serve(stream, shared, Arc::clone(&thread.local), known).await;
             });
             account.set_task(task);
         }

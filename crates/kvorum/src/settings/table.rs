@@ -298,7 +298,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "threads",
         value: "N",
         default: "0",
-        help: "Network threads. 0: one for each core.",
+        help: "Network threads. 0: one for each core, of which as many are active as the load needs.",
         set: |settings, text| count(text, 0, THREADS_MAX).map(|threads| settings.threads = threads),
         get: |settings| settings.threads.to_string(),
         quoted: false,

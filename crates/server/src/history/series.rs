@@ -1,6 +1,7 @@
 //! The table of series.
 
 use super::ring::{Latest, Reading, SERIES_COUNT};
+use crate::cores;
 use crate::counters::read;
 use crate::info;
 use crate::shared::Shared;
@@ -84,7 +85,7 @@ pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     series("peer_bytes_out", |moment| moment.peers(|peer| peer.bytes_out)),
     // Cores in use, and the part of the time in which writes were held back: seconds per second.
     series("cpu", |_| {
-        info::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
+        cores::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
     }),
     series("write_stalls", |moment| Reading::Total(moment.measures.stalled.as_secs_f64())),
     // Microseconds.

@@ -2,6 +2,7 @@
 
 use super::table::{Kind, Sources, Value};
 use super::text::Text;
+use crate::cores;
 use crate::counters::read;
 use crate::info;
 
@@ -96,7 +97,7 @@ pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
     put("connections_refused", Kind::Counter, read(&counters.refused).into());
     put("http_requests", Kind::Counter, read(&counters.requests).into());
     put("cold_reads", Kind::Counter, read(&counters.cold_reads).into());
-    if let Some((user, system)) = info::cpu_seconds() {
+    if let Some((user, system)) = cores::cpu_seconds() {
         put("cpu_user_seconds", Kind::Counter, user.into());
         put("cpu_system_seconds", Kind::Counter, system.into());
     }

@@ -1,11 +1,12 @@
 //! The process, under the names that Prometheus' client libraries use.
 
 use super::table::{Metric, counter, gauge};
+use crate::cores;
 use crate::info;
 
 pub(super) const METRICS: &[Metric] = &[
     counter("process_cpu_seconds", &[], "CPU time in user and system mode", |_, to| {
-        info::cpu_seconds().into_iter().for_each(|(user, system)| to.one(user + system));
+        cores::cpu_seconds().into_iter().for_each(|(user, system)| to.one(user + system));
     }),
     gauge("process_resident_memory_bytes", &[], "Memory in RAM", |_, to| to.one(info::resident_bytes())),
     gauge("process_start_time_seconds", &[], "When the process was started, Unix time", |from, to| {

@@ -7,57 +7,113 @@ use super::pipeline::Pipeline;
 use super::wire::{MemoryUse, Wire};
 use crate::clients::Client;
 use crate::counters;
-use crate::local::Local;
 use crate::memory::Reservation;
 use crate::shared::Shared;
 use crate::stream::Stream;
+use crate::threads::Thread;
 use crate::time;
 use kvorum_model::{ErrorReply, Reply};
 use std::io;
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 /// How much input may be executed before its replies are sent, when a client sends faster than the
 /// server executes. A long pipeline then waits for the disk a few times instead of once per input
 /// buffer, and still does not block the thread's other connections for long.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// Serves a client until either side ends it.
+/// A connection moves to another thread after so many batches on the wrong one: for fewer that is not worth it.
+const BATCHES_BEFORE_MOVE: u32 = 16;
+
+/// Serves a client until either side ends it. This task stays on the connection's `home` thread, and owns the one that serves it on another.
 pub(crate) async fn serve(
     stream: Stream,
     shared: Arc<Shared>,
-    local: Arc<Local>,
+    home: Arc<Thread>,
     client: Arc<Client>,
     reservation: Reservation,
 ) {
-    let mut wire = Wire::new(stream, reservation);
-    let mut connection = Connection {
-        input: Input::new(Arc::clone(&local)),
+    let mut connection = Box::new(Connection {
+        input: Input::new(Arc::clone(&home.local)),
         parser: Parser::default(),
         batch: Batch::default(),
-        pipeline: Pipeline::new(Arc::clone(&shared), Arc::clone(&local), Arc::clone(&client)),
+        pipeline: Pipeline::new(Arc::clone(&shared), Arc::clone(&home.local), Arc::clone(&client)),
         is_refused: false,
-    };
+    });
+    let (mut wire, mut thread) = (Box::new(Wire::new(stream, reservation)), Arc::clone(&home));
     loop {
-        match connection.pipeline.receive(&mut connection.input, &mut wire).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
-        }
-        let busy = local.begin();
-        client.begin(time::now());
-        let served = connection.serve_batch(&mut wire).await;
-        client.end();
-        if served.is_err() {
-            return;
-        }
-        let is_over = connection.pipeline.is_closing() || (shared.shutdown.is_stopping() && !wire.has_more());
-        if is_over {
-            let sent = wire.finish().await;
-            drop(busy);
-            if sent.is_ok() && connection.is_refused {
-                drop(connection);
-                wire.linger().await;
+        let (is_home, runtime) = (thread.number == home.number, thread.runtime.clone());
+        let stay = Stay {
+            shared: Arc::clone(&shared),
+            client: Arc::clone(&client),
+            home: Arc::clone(&home),
+            thread,
+        };
+        let moved = if is_home {
+            stay.serve(connection, wire).await
+        } else {
+            let mut away = JoinSet::new();
+            away.spawn_on(stay.serve(connection, wire), &runtime);
+            away.join_next().await.and_then(Result::ok).flatten()
+        };
+        let Some(moved) = moved else { return };
+        (connection, wire, thread) = moved;
+    }
+}
+
+/// The time of a connection on one thread.
+struct Stay {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    home: Arc<Thread>,
+    thread: Arc<Thread>,
+}
+
+impl Stay {
+    /// Serves the connection until it ends, or its socket has moved to another thread.
+    async fn serve(
+        self,
+        mut connection: Box<Connection>,
+        mut wire: Box<Wire>,
+    ) -> Option<(Box<Connection>, Box<Wire>, Arc<Thread>)> {
+        let Stay { shared, client, home, thread } = &self;
+        let mut misplaced = 0;
+        loop {
+            connection
+                .pipeline
+                .receive(&mut connection.input, &mut wire)
+                .await
+                .ok()
+                .filter(|bytes| *bytes > 0)?;
+            // Neither thread may end before the replies are sent.
+            let busy = (thread.local.begin(), (thread.number != home.number).then(|| home.local.begin()));
+            let now = time::now();
+            client.begin(now);
+            let served = connection.serve_batch(&mut wire).await;
+            client.end();
+            served.ok()?;
+            let is_stopping = shared.shutdown.is_stopping();
+            if connection.pipeline.is_closing() || (is_stopping && !wire.has_more()) {
+                let sent = wire.finish().await;
+                drop(busy);
+                if sent.is_ok() && connection.is_refused {
+                    drop(connection);
+                    wire.linger().await;
+                }
+                return None;
             }
-            return;
+            let wanted = shared.threads.place(home.number, client.id, now);
+            let Some(wanted) = wanted.filter(|wanted| wanted.number != thread.number) else {
+                misplaced = 0;
+                continue;
+            };
+            misplaced += 1;
+            if misplaced >= BATCHES_BEFORE_MOVE && !wire.has_more() && !wire.is_behind() {
+                misplaced = 0;
+                if wire.move_to(&wanted.runtime).is_ok() {
+                    return Some((connection, wire, Arc::clone(wanted)));
+                }
+            }
         }
     }
 }

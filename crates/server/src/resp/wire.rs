@@ -115,6 +115,11 @@ impl Wire {
         }
     }
 
+    /// See [`Stream::move_to`].
+    pub(super) fn move_to(&mut self, runtime: &tokio::runtime::Handle) -> io::Result<()> {
+        self.stream.move_to(runtime)
+    }
+
     /// Whether some replies are still unsent.
     pub(super) fn is_behind(&self) -> bool {
         self.unsent.bytes > 0

@@ -1,0 +1,51 @@
+//! Processor time, as Linux tells it. Other systems tell nothing.
+
+/// The unit of `/proc/stat` and `/proc/*/stat` on every Linux that Rust's standard library supports.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// CPU time of this process in user and system mode, in seconds.
+pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The program's name, in parentheses, may contain spaces.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut seconds = || fields.next()?.parse::<f64>().ok().map(|ticks| ticks / TICKS_PER_SECOND);
+    Some((seconds()?, seconds()?))
+}
+
+/// The seconds of processor time that no other program has used, on the cores that this one may run on: its own, and those in which they were idle.
+pub(crate) fn free_seconds() -> Option<f64> {
+    let read = |path| std::fs::read_to_string(path).ok();
+    let (user, system) = cpu_seconds()?;
+    Some(user + system + idle_seconds(&read("/proc/stat")?, &read("/proc/self/status")?)?)
+}
+
+fn idle_seconds(stat: &str, status: &str) -> Option<f64> {
+    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        Some(first.parse::<u32>().ok()?..=last.parse().ok()?)
+    };
+    let allowed: Vec<_> = allowed.trim().split(',').map(range).collect::<Option<_>>()?;
+    let idle = stat.lines().filter_map(|line| {
+        let (core, times) = line.strip_prefix("cpu")?.split_once(' ')?;
+        let core = core.parse().ok()?;
+        // Behind user, nice and system come idle, and idle while a disk was waited for.
+        let idle = times.split_whitespace().skip(3).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
+        allowed.iter().any(|range| range.contains(&core)).then(|| idle.sum::<f64>())
+    });
+    // Some sandboxes show nothing but zeros.
+    Some(idle.sum::<f64>() / TICKS_PER_SECOND).filter(|seconds| *seconds > 0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cores_of_this_program_count() {
+        let stat = "cpu  9 9 9 9999 9 0\ncpu0 1 2 3 100 50 7\ncpu1 1 2 3 1000 0 7\ncpu2 1 2 3 200 0 7\ncpu3 1 2 3 400 0 7\nintr 5 5 5 5 5\n";
+        let idle = |list: &str| idle_seconds(stat, &format!("Name:\tkvorum\nCpus_allowed_list:\t{list}\n"));
+        assert_eq!([idle("0-3"), idle("0,2-3"), idle("1")], [Some(17.5), Some(7.5), Some(10.0)]);
+        assert_eq!([idle("7"), idle("x"), idle_seconds(stat, "")], [None; 3]);
+    }
+}

@@ -1,0 +1,87 @@
+use super::*;
+use crate::endpoint::Endpoint;
+use crate::shared::Shared;
+use crate::worker::{self, Arrival};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+
+#[test]
+fn threads_follow_the_load_and_the_free_cores() {
+    let after = |active, all, busy, free| wanted(active, all, Load { busy, free });
+    assert_eq!([0.0, 0.6, 0.8].map(|busy| after(1, 8, busy, None)), [1, 1, 2]);
+    assert_eq!([1.4, 1.6, 2.9].map(|busy| after(4, 8, busy, None)), [3, 4, 8]);
+    assert_eq!(after(6, 8, 6.0, None), 8, "no more than there are");
+    assert_eq!(after(2, 8, 2.0, Some(0.5)), 4, "half of them whatever others do");
+    assert_eq!([3.0, 5.9, 8.0].map(|free| after(4, 8, 4.0, Some(free))), [4, 6, 8]);
+    // A client on the same two cores.
+    assert_eq!([1.1, 1.6, 1.9].map(|free| after(1, 2, 1.0, Some(free))), [1, 1, 2]);
+    assert_eq!([1.1, 1.6, 1.9].map(|free| after(2, 2, 2.0, Some(free))), [1, 2, 2]);
+}
+
+#[test]
+fn a_thread_that_is_busy_all_the_time_gets_help_and_loses_it_when_idle() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let (runtimes, threads) = ([(); 4].map(|()| runtime()), Threads::default());
+    threads.begin(runtimes.iter().map(|runtime| runtime.handle().clone()), true);
+    let until = time::now() + Duration::from_secs(60);
+    let becomes = |active: usize, work: &dyn Fn()| {
+        while threads.active() != active {
+            assert!(time::now() < until, "{} are active, not {active}", threads.active());
+            work();
+            threads.place(0, 0, time::now());
+        }
+    };
+    becomes(1, &std::thread::yield_now);
+    assert_eq!(threads.place(3, 7, time::now()).unwrap().number, 0);
+    let busy = || async {
+        let end = time::now() + Duration::from_millis(20);
+        while time::now() < end {}
+    };
+    becomes(2, &|| runtimes[0].block_on(runtimes[0].spawn(busy())).unwrap());
+}
+
+#[test]
+fn a_connection_keeps_its_session_on_its_way_to_another_thread_and_back_and_can_be_killed_there() {
+    let folder = tempfile::tempdir().unwrap();
+    let shared = Arc::new(Shared::in_folder(folder.path()));
+    let two = shared.change(|settings| {
+        settings.threads = 2;
+        Ok::<_, ()>(())
+    });
+    two.unwrap();
+    let (workers, senders) = worker::start_all(&shared, None).unwrap();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let connect = || {
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let (stream, peer) = listener.accept().unwrap();
+        stream.set_nonblocking(true).unwrap();
+        assert!(shared.clients.take_place(9));
+        senders[1].try_send(Arrival { stream, peer, endpoint: Endpoint::Resp, denied: None }).ok().unwrap();
+        BufReader::new(client)
+    };
+    let call = |client: &mut BufReader<TcpStream>, command: &str| {
+        client.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
+        let mut reply = String::new();
+        client.read_line(&mut reply).unwrap();
+        reply.trim_end().to_owned()
+    };
+    let guests = || shared.threads.all.get().unwrap()[0].runtime.metrics().num_alive_tasks();
+    let mut client = connect();
+    let id = call(&mut client, "CLIENT ID");
+    assert_eq!((call(&mut client, "SELECT 3"), call(&mut client, "MULTI")), ("+OK".into(), "+OK".into()));
+    for (active, moved) in [(1, 1), (2, 0), (1, 1)] {
+        shared.threads.set_active(active);
+        (0..40).for_each(|_| assert_eq!(call(&mut client, "SET k v"), "+QUEUED"));
+        assert_eq!(guests(), moved);
+    }
+    assert_eq!(call(&mut client, "EXEC"), "*120");
+    (0..120).for_each(|_| assert_eq!(call(&mut client, ""), "+OK"));
+    let mut other = connect();
+    assert_eq!((call(&mut other, "EXISTS k"), call(&mut client, "EXISTS k")), (":0".into(), ":1".into()));
+    assert_eq!(call(&mut other, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
+    assert_eq!(client.read_line(&mut String::new()).unwrap(), 0);
+    drop(senders);
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    workers.into_iter().for_each(|worker| worker.join(&runtime).unwrap());
+}
