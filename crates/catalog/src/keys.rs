@@ -3,7 +3,7 @@
 use crate::error::Result;
 use crate::namespace::NamespaceId;
 use crate::shard_id::ShardId;
-use kvorum_engine::{Direction, PurgeKeys, Snapshot, Tree, View};
+use kvorum_engine::{Direction, KeySections, PurgeKeys, Snapshot, Tree, View};
 use std::ops::Bound;
 
 /// The kind of a tree key: its first byte. The numbers are part of the format.
@@ -32,6 +32,9 @@ pub fn keys_estimate(tree: &Tree) -> u64 {
 /// The purge markers of large collections, for the settings of a store: they are in the trees of shards ([`tree_name`]).
 pub const PURGE_KEYS: PurgeKeys =
     PurgeKeys { marker: KeyKind::Purge as u8, covered: KeyKind::Element as u8, trees: "n" };
+
+/// Each kind of elements of each large collection is scanned by itself: their keys begin with kind 1 · incarnation 10 · space 1.
+pub const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
 
 /// Keys up to this length are built on the stack.
 const STACK_KEY_BYTES: usize = 63;

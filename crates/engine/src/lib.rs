@@ -171,7 +171,7 @@ pub use iter::{Range, Scan, ScanLimit, Scanned, Visited};
 #[cfg(feature = "mutations")]
 pub use mutations::{Mutation, mutate};
 pub use options::{
-    Clock, ExpiryListener, Parts, PurgeKeys, Settings, SystemClock, TreeSettings, WalRetention,
+    Clock, ExpiryListener, KeySections, Parts, PurgeKeys, Settings, SystemClock, TreeSettings, WalRetention,
 };
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};

@@ -60,6 +60,8 @@ pub struct Settings {
     pub background_bytes_per_second: u64,
     /// Entries that declare others garbage. Default `None`: then no entry does, and what it covers only takes space.
     pub purge: Option<PurgeKeys>,
+    /// Keys that are scanned apart from each other although they have the same first byte. Default `None`.
+    pub sections: Option<KeySections>,
     /// Whether the store runs its own background threads. Without them nothing is flushed or
     /// compacted but by [`Store::run_background`](crate::Store::run_background): for simulations,
     /// which decide themselves what runs when. Default on.
@@ -80,6 +82,16 @@ pub struct PurgeKeys {
     pub covered: u8,
     /// Only trees whose names begin so have markers. In others these bytes mean nothing.
     pub trees: &'static str,
+}
+
+/// Divides the keys with one first byte into *sections*, by some of their first bytes; all keys with another first byte are one section. A scan has the
+/// entries of a memtable brought into order only in the sections that it touches. This changes what scans cost, never what they find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeySections {
+    /// The first byte of the keys.
+    pub first: u8,
+    /// How many bytes the keys of a section begin with, that one included; more than 16 count as 16.
+    pub bytes: u8,
 }
 
 /// What becomes of log segments whose content is in tables.
@@ -109,6 +121,7 @@ impl Default for Settings {
             compression: true,
             background_bytes_per_second: 0,
             purge: None,
+            sections: None,
             background_threads: true,
         }
     }

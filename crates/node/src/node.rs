@@ -16,7 +16,7 @@ use crate::settings::{Durability, NodeSettings};
 use crate::timings::Timings;
 use crate::worker::Worker;
 use crate::{execute, transaction};
-use kvorum_catalog::keys::PURGE_KEYS;
+use kvorum_catalog::keys::{ELEMENT_SECTIONS, PURGE_KEYS};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
@@ -330,6 +330,7 @@ fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
     store.purge = Some(PURGE_KEYS);
+    store.sections = Some(ELEMENT_SECTIONS);
     store.background_threads = parts.background_threads;
     store
 }

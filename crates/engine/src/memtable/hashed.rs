@@ -7,6 +7,7 @@ use super::index::{Index, Slot};
 use super::order::Order;
 use super::{Each, Keys, Memtable, MemtableEntry, Stretch, Summary, Visit};
 use crate::error::Result;
+use crate::options::KeySections;
 use crate::sst::{Access, Head};
 use crate::types::{Kind, Sequence, Space, Version};
 use bytes::{Bytes, BytesMut};
@@ -94,6 +95,10 @@ impl Arena {
 }
 
 impl Hashed {
+    pub(crate) fn new(sections: Option<KeySections>) -> Hashed {
+        Hashed { order: Order::new(sections), ..Hashed::default() }
+    }
+
     fn insert_data(&self, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
         let (bytes, kept) = self.arena.lock().keep(key, payload);
         let entry = Entry::new(bytes, u16::try_from(key.len()).unwrap_or(u16::MAX), head);

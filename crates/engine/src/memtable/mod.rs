@@ -10,10 +10,12 @@ mod piece;
 mod pieces;
 mod sort;
 mod stretch;
+mod unplaced;
 
 pub(crate) use entries::MemtableEntry;
 pub(crate) use hashed::Hashed;
-pub(crate) use stretch::{Keys, Stretch};
+pub(crate) use order::Keys;
+pub(crate) use stretch::Stretch;
 
 use crate::error::Result;
 use crate::sst::{Access, Head};

@@ -22,11 +22,15 @@ fn first_bytes(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// Those from one place up to, but not including, another, in internal order.
-pub(super) fn sort(entries: &Entries, from: u32, to: u32) -> Vec<u32> {
-    let mut fresh: Vec<(u64, u32)> = (from..to).map(|index| (0, index)).collect();
-    sort_part(entries, &mut fresh, 0, 0);
-    fresh.into_iter().map(|(_, index)| index).collect()
+/// The entries of sections that follow one another, in internal order. Those of each are given in the order in which they came.
+pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u32]>) -> Vec<u32> {
+    let (mut sorted, mut part) = (Vec::new(), Vec::new());
+    for section in sections {
+        part.extend(section.iter().map(|&index| (0, index)));
+        sort_part(entries, &mut part, 0, 0);
+        sorted.extend(part.drain(..).map(|(_, index)| index));
+    }
+    sorted
 }
 
 /// Sorts entries, given in the order in which they came, by the first eight bytes behind the prefix that all their keys share, which distinguishes
@@ -92,7 +96,8 @@ mod tests {
                 let length = key.len() as u16;
                 entries.push(Entry::new(Bytes::from(key), length, &head));
             }
-            let sorted = sort(&entries, 5, entries.len());
+            let fresh: Vec<_> = (5..entries.len()).collect();
+            let sorted = sort(&entries, std::iter::once(&fresh[..]));
             assert_eq!(sorted.len(), 294);
             let is_ordered = |pair: &[u32]| internal_order(&entries, pair[0], pair[1]) == Ordering::Less;
             assert!(sorted.windows(2).all(is_ordered), "case {case}");

@@ -1,16 +1,12 @@
 //! The part of a memtable that a scan reads: the entries that were there when it began, one after the other.
 
 use super::entries::{Entries, Entry};
-use super::order::Order;
+use super::order::{Keys, Order};
 use super::piece::Placed;
 use super::pieces::{Pieces, Place};
 use crate::sst::Access;
-use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Bound;
-
-/// All keys between two.
-pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);
 
 /// Most scans need a few entries. Those that go on take more at once.
 const FIRST_PORTION_ENTRIES: usize = 16;
@@ -32,7 +28,7 @@ pub(crate) struct Stretch {
 }
 
 impl Stretch {
-    /// `None` if it takes longer than allowed to bring all entries into order.
+    /// `None` if it takes longer than allowed to bring its entries into order.
     pub(super) fn new(
         (entries, order): (&Entries, &Order),
         keys: Keys,
@@ -40,7 +36,7 @@ impl Stretch {
         access: Access,
     ) -> Option<Stretch> {
         let (portion, portion_entries) = (Vec::new(), FIRST_PORTION_ENTRIES);
-        let end = order.cover(entries, access)?;
+        let end = order.cover(entries, &keys, access)?;
         Some(Stretch {
             keys,
             backward,
@@ -135,6 +131,7 @@ mod tests {
     use super::*;
     use crate::sst::Head;
     use crate::types::Kind;
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     /// Adds an entry with this key and the next sequence.
@@ -144,6 +141,11 @@ mod tests {
             Head { version: sequence, sequence, kind: Kind::Value, late: false, expires_at: None, tag: 0 };
         entries.push(Entry::new(Bytes::from(vec![key]), 1, &head));
         (key, !sequence)
+    }
+
+    /// Some keys that another scan reads.
+    fn around(key: u8) -> Keys {
+        (Bound::Included(vec![key / 2].into()), Bound::Included(vec![key + key % 3].into()))
     }
 
     proptest! {
@@ -158,7 +160,7 @@ mod tests {
             for (key, is_read) in keys {
                 expected.push(push(&entries, key));
                 if is_read {
-                    order.cover(&entries, Access::Wait);
+                    order.cover(&entries, &around(key), Access::Wait);
                 }
             }
             let bound = |way: usize, key: u8| -> Bound<Bytes> {
@@ -181,7 +183,7 @@ mod tests {
             let found = std::iter::from_fn(|| {
                 if let Some((key, is_read)) = later.next() {
                     push(&entries, key);
-                    is_read.then(|| order.cover(&entries, Access::Cached));
+                    is_read.then(|| order.cover(&entries, &around(key), Access::Cached));
                 }
                 stretch.next(&entries, &order)
             });

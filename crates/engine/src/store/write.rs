@@ -236,7 +236,9 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
 
 impl Shared {
     fn insert(&self, batch: &Batch, first: Sequence) -> Result<()> {
-        let trees: Vec<_> = batch.trees.iter().map(|tree| (&tree.state, tree.state.writable())).collect();
+        let sections = self.settings.sections;
+        let trees: Vec<_> =
+            batch.trees.iter().map(|tree| (&tree.state, tree.state.writable(sections))).collect();
         if batch.hashes.len() >= LOADED_EARLY_MIN {
             let memtables = batch.hashed_trees.iter().filter_map(|&at| Some(&trees.get(at as usize)?.1));
             let slots = memtables.zip(&batch.hashes).map(|(memtable, &hash)| memtable.load_early(hash));

@@ -5,7 +5,7 @@ use crate::cache::Era;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, Merge, TableCursor};
 use crate::memtable::{Hashed, Memtable, Summary};
-use crate::options::TreeSettings;
+use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
 use crate::types::TreeId;
 use crate::types::{Kind, Sequence, Space, Version};
@@ -166,11 +166,11 @@ impl TreeState {
     }
 
     /// The memtable that takes writes. Called by the writer alone.
-    pub(crate) fn writable(&self) -> Arc<dyn Memtable> {
+    pub(crate) fn writable(&self, sections: Option<KeySections>) -> Arc<dyn Memtable> {
         if let Some(active) = &self.sources.load().active {
             return Arc::clone(active);
         }
-        let fresh: Arc<dyn Memtable> = Arc::new(Hashed::default());
+        let fresh: Arc<dyn Memtable> = Arc::new(Hashed::new(sections));
         self.sources.rcu(|sources| Sources { active: Some(Arc::clone(&fresh)), ..Sources::clone(sources) });
         fresh
     }
