@@ -133,13 +133,17 @@ impl Tree {
         let newest = view.at == Version::MAX && view.hidden.is_empty() && view.snapshot.is_none();
         let newest = newest || is_mutated(Mutation::RowForAnyView);
         let poisoned = || self.shared.log.is_poisoned() && !is_mutated(Mutation::RowAfterPoison);
-        let rows = self.shared.rows.as_ref().filter(|_| newest && !poisoned());
+        let rows =
+            self.shared.rows.as_ref().filter(|_| newest && !poisoned() && !self.state.misses.are_expected());
         let known = rows.zip(self.state.era.now()).map(|(rows, era)| {
             let key = RowKey { tree: self.state.id, era, hash, key };
             (rows, key, look(rows, &key))
         });
         match known {
-            Some((_, _, Known::Answer(answer))) => Ok(answer),
+            Some((_, _, Known::Answer(answer))) => {
+                self.state.misses.note(hash, false);
+                Ok(answer)
+            }
             Some((rows, row, Known::Unknown(Some(stamp)))) => {
                 Err(Sought { key, hash, keeps: Some((rows, row, stamp)), in_memtables: false })
             }
@@ -177,6 +181,9 @@ impl Tree {
             let head =
                 Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
             answer = Some((head, Bytes::new()));
+        }
+        if !sought.in_memtables {
+            self.state.misses.note(sought.hash, answer.is_none());
         }
         // A row would outlive a tombstone or purge marker that compaction purges.
         let is_marker = |keys: PurgeKeys| sought.key.starts_with(&[keys.marker]);

@@ -4,6 +4,7 @@ mod delta;
 mod ingest;
 mod landmarks;
 mod lookup;
+mod misses;
 mod origin;
 mod scan;
 mod state;

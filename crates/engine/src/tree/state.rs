@@ -1,5 +1,6 @@
 //! What all handles of a tree share: where its entries are, and its floors.
 
+use super::misses::Misses;
 use crate::blob::BlobSet;
 use crate::cache::Era;
 use crate::error::{Error, Result};
@@ -32,6 +33,7 @@ pub(crate) struct TreeState {
     pub(crate) dropped: AtomicBool,
     /// What hot rows of the tree are valid in.
     pub(crate) era: Era,
+    pub(crate) misses: Misses,
 }
 
 /// Where a tree's entries are, at a moment. Never changed, only replaced.
@@ -134,6 +136,7 @@ impl TreeState {
             flushed: AtomicU64::new(record.flushed),
             dropped: AtomicBool::new(false),
             era: Era::default(),
+            misses: Misses::default(),
         })
     }
 

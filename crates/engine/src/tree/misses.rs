@@ -1,0 +1,59 @@
+//! Whether the lookups in a tree find nothing of late. The filters of tables answer those sooner by themselves than after a look into the hot rows.
+
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+
+/// One lookup in so many is counted, so that readers seldom write what they share.
+const SAMPLED: u64 = 16;
+/// After so many of these in a row the rows are left out, until a key is found.
+const STREAK: u8 = 32;
+
+#[derive(Default)]
+pub(crate) struct Misses(AtomicU8);
+
+impl Misses {
+    /// Whether the next lookup is expected to find nothing.
+    #[inline]
+    pub(super) fn are_expected(&self) -> bool {
+        self.0.load(Relaxed) >= STREAK
+    }
+
+    /// A key with this hash was looked up; `is_miss`: neither the rows nor the sources knew it.
+    #[inline]
+    pub(super) fn note(&self, hash: u64, is_miss: bool) {
+        let (before, is_sampled) = (self.0.load(Relaxed), (hash >> 16).is_multiple_of(SAMPLED));
+        let after = match is_miss {
+            true if is_sampled => (before + 1).min(STREAK),
+            false if is_sampled || before >= STREAK => 0,
+            _ => before,
+        };
+        if after != before {
+            self.0.store(after, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fs::sim::SimFs;
+    use crate::{Attributes, Batch, Durability, Parts, Settings, Store, SystemClock, TreeSettings, View};
+    use std::sync::Arc;
+
+    #[test]
+    fn rows_are_left_out_while_nothing_is_found_and_no_longer() {
+        let settings = Settings { memory_bytes: 8 << 20, background_threads: false, ..Settings::default() };
+        let parts = Parts::new(Arc::new(SimFs::new(1)), Arc::new(SystemClock::new()));
+        let store = Store::open("/store", settings, parts).unwrap();
+        let (tree, mut batch) = (store.tree("t", TreeSettings::default()).unwrap(), Batch::new());
+        let key = |number: u32| number.to_be_bytes();
+        (0..1_000).for_each(|number| batch.put(&tree, &key(number), 1, b"v", Attributes::default()));
+        store.write(&batch, Durability::Written).unwrap().wait().unwrap();
+        let (has, misses) =
+            (|number| tree.get(&key(number), &View::newest()).unwrap().is_some(), &tree.state().misses);
+        for number in 0..4_000 {
+            assert!(has(number % 1_000) && !has(1_000 + number) && !misses.are_expected());
+        }
+        (5_000..7_000).for_each(|number| assert!(!has(number)));
+        assert!(misses.are_expected());
+        assert!(has(1) && !misses.are_expected());
+    }
+}
