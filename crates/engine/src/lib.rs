@@ -146,6 +146,7 @@ mod memtable;
 mod mutations;
 mod options;
 mod output;
+mod prefetch;
 mod rate_limiter;
 mod record;
 mod recovery;

@@ -216,7 +216,7 @@ impl<'s> Walk<'s> {
     /// Keeps what is still the newest of its key. `false`: the tree has other sources now, and nothing was kept.
     fn keep(&self, portion: &[(Bytes, Found)]) -> bool {
         let hashes: Vec<u64> = portion.iter().map(|(key, _)| key_hash(key)).collect();
-        self.rows.load_index_early(&hashes);
+        self.rows.prefetch_index(&hashes);
         let stamps: Vec<_> = hashes.iter().map(|&hash| self.rows.stamp(hash)).collect();
         // After the stamps: all that was written under earlier ones is to be found here.
         if !Arc::ptr_eq(&self.sources, &self.tree.sources.load()) {

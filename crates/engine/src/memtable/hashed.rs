@@ -173,6 +173,10 @@ impl Memtable for Hashed {
         self.index.load_early(hash)
     }
 
+    fn prefetch(&self, hash: u64) {
+        self.index.prefetch(hash);
+    }
+
     fn load_entry_early(&self, hash: u64, with_key: bool) -> u64 {
         let entry = self.index.first(hash).and_then(|index| self.entries.get(index));
         entry.map_or(0, |entry| match with_key {

@@ -4,6 +4,7 @@
 //! Keys that agree in 38 bits of their hashes share a list, so that a write need not look at any entry to find its own: waiting for memory would
 //! be most of what it costs. Lookups compare the keys.
 
+use crate::prefetch::prefetch;
 use std::sync::OnceLock;
 use std::sync::atomic::{
     AtomicU8, AtomicU32, AtomicU64,
@@ -90,9 +91,17 @@ impl Index {
 
     /// Loads the slot that a write of the key begins with; answers something that depends on it.
     pub(super) fn load_early(&self, hash: u64) -> u64 {
+        self.first_slot(hash).map_or(0, |slot| slot.load(Relaxed))
+    }
+
+    /// As [`Index::load_early`], without waiting for it.
+    pub(super) fn prefetch(&self, hash: u64) {
+        self.first_slot(hash).into_iter().for_each(prefetch);
+    }
+
+    fn first_slot(&self, hash: u64) -> Option<&AtomicU64> {
         let (part, bits) = part_and_bits(hash);
-        let slot = self.table(part).and_then(|table| table.get(bits as usize & table.len().wrapping_sub(1)));
-        slot.map_or(0, |slot| slot.load(Relaxed))
+        self.table(part).and_then(|table| table.get(bits as usize & table.len().wrapping_sub(1)))
     }
 
     /// The slot of the key's list, to be filled, and the memory newly taken. One thread at a time.

@@ -38,6 +38,9 @@ pub(crate) trait Memtable: Send + Sync {
     /// Loads what the insertion of a key with this hash begins with into the processor's caches; answers something that depends on it.
     fn load_early(&self, hash: u64) -> u64;
 
+    /// As [`Memtable::load_early`], without waiting for it.
+    fn prefetch(&self, hash: u64);
+
     /// As [`Memtable::load_early`] for the newest entry of a key with this hash, whose slot was loaded; `with_key`: for its key, once the entry was.
     fn load_entry_early(&self, hash: u64, with_key: bool) -> u64;
 

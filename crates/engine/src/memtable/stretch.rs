@@ -67,7 +67,12 @@ impl Stretch {
             if self.backward { pieces.back(&mut place, limit) } else { pieces.ahead(&mut place, limit) };
         self.place = Some((place, changes));
         self.portion_entries = (limit * 4).min(PORTION_ENTRIES_MAX);
-        entries.load_early(taken.iter().map(|placed| placed.index));
+        // Those that were written one after the other, as the elements of a list are, the processor loads ahead by itself.
+        let span =
+            taken.first().zip(taken.last()).map_or(0, |(first, last)| first.index.abs_diff(last.index));
+        if span as usize > 2 * taken.len() {
+            entries.load_early(taken.iter().map(|placed| placed.index));
+        }
         // Usually all of them are inside: one comparison.
         let inside = if self.backward {
             let is_outside = |placed: &Placed| self.is_below(entries, placed.index);

@@ -21,8 +21,8 @@ use std::task::{Context, Poll};
 /// Bytes of a batch whose writer can't turn back: what the formats hold.
 const ADMITTED_BYTES_MAX: u64 = u32::MAX as u64 - (1 << 20);
 
-/// For so many keys their places in the memtables are loaded at once, so that the waits for memory overlap.
-const LOADED_EARLY_MIN: usize = 4;
+/// Of so many keys of a batch the places are loaded ahead: more would displace each other.
+const PREFETCHED_KEYS_MAX: usize = 4096;
 
 /// Whether a batch may still be asked to come again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -143,10 +143,7 @@ impl Store {
         if batch.is_empty() {
             return Ok(self.commit_at(self.visible(), durability));
         }
-        if let Some(rows) = &shared.rows {
-            // Not under the lock, where other writers would wait for memory, too.
-            rows.load_index_early(&batch.hashes);
-        }
+        shared.prefetch(batch);
         let writer = shared.writer.lock();
         shared.check_open()?;
         let bytes = batch.record.len() as u64;
@@ -235,15 +232,26 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
 }
 
 impl Shared {
+    /// Begins to load the places of a batch's keys in the hot rows and the memtables: all at once, and before the writer's lock is taken.
+    fn prefetch(&self, batch: &Batch) {
+        let hashes = batch.hashes.get(..PREFETCHED_KEYS_MAX).unwrap_or(&batch.hashes);
+        self.rows.iter().for_each(|rows| rows.prefetch_index(hashes));
+        let mut hashes = hashes.iter();
+        for run in batch.hashed_trees.chunk_by(|one, other| one == other) {
+            let tree = run.first().and_then(|&at| batch.trees.get(at as usize));
+            let sources = tree.map(|tree| tree.state.sources.load());
+            let active = sources.as_ref().and_then(|sources| sources.active.as_ref());
+            hashes
+                .by_ref()
+                .take(run.len())
+                .for_each(|&hash| active.iter().for_each(|active| active.prefetch(hash)));
+        }
+    }
+
     fn insert(&self, batch: &Batch, first: Sequence) -> Result<()> {
         let sections = self.settings.sections;
         let trees: Vec<_> =
             batch.trees.iter().map(|tree| (&tree.state, tree.state.writable(sections))).collect();
-        if batch.hashes.len() >= LOADED_EARLY_MIN {
-            let memtables = batch.hashed_trees.iter().filter_map(|&at| Some(&trees.get(at as usize)?.1));
-            let slots = memtables.zip(&batch.hashes).map(|(memtable, &hash)| memtable.load_early(hash));
-            std::hint::black_box(slots.fold(0, |seen, slot| seen ^ slot));
-        }
         let (mut added, mut hashes, mut at) = (0, batch.hashes.iter(), 0);
         for (sequence, operation) in (first..).zip(Operations::new(&batch.record)) {
             let operation =

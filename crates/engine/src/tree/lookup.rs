@@ -33,10 +33,16 @@ impl Tree {
         self.get_from_sources(&sought, view, access)
     }
 
+    /// A key in the memtables. Meanwhile the line of the hot rows is loaded that its write will change.
+    fn sought_by_writer<'k>(&self, key: &'k [u8]) -> Sought<'_, 'k> {
+        let hash = key_hash(key);
+        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
+        Sought { key, hash, keeps: None, in_memtables: true }
+    }
+
     /// The newest state, for a caller that writes the key next.
     pub(super) fn get_by_writer(&self, key: &[u8]) -> Result<Cached> {
-        let (sought, view) =
-            (Sought { key, hash: key_hash(key), keeps: None, in_memtables: true }, View::newest());
+        let (sought, view) = (self.sought_by_writer(key), View::newest());
         match self.get_from_sources(&sought, &view, Access::Cached)? {
             Cached::WouldRead => self.get_by(key, &view, Access::Cached),
             found => Ok(found),
@@ -45,8 +51,7 @@ impl Tree {
 
     /// The newest version, for a caller that writes the key next: no row is kept, which the write would take out again.
     pub(super) fn version_by_writer(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
-        let (sought, view) =
-            (Sought { key, hash: key_hash(key), keeps: None, in_memtables: true }, View::newest());
+        let (sought, view) = (self.sought_by_writer(key), View::newest());
         if let found @ Cached::Ready(_) = self.version_from_sources(&sought, &view, Access::Cached)? {
             return Ok(found);
         }

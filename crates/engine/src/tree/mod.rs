@@ -85,6 +85,14 @@ impl Tree {
         self.get_by_writer(key)
     }
 
+    /// Begins to bring into the processor's caches what [`Tree::get_to_write`] and a write of the key will look at first. Waits for nothing.
+    pub fn prefetch_to_write(&self, key: &[u8]) {
+        let hash = crate::checksum::key_hash(key);
+        let sources = self.state.sources.load();
+        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
+        sources.active.iter().for_each(|memtable| memtable.prefetch(hash));
+    }
+
     /// As [`Tree::get_to_write`], without the value. What it finds never becomes a hot row.
     ///
     /// # Errors

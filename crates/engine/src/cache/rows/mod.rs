@@ -156,11 +156,12 @@ impl Rows {
         std::hint::black_box(keys().fold(lines, |seen, (part, hash)| seen ^ part.load_row(hash)));
     }
 
-    /// As [`Rows::load_early`] for a batch that is about to be written: it needs no more than the index.
-    pub(crate) fn load_index_early(&self, hashes: &[u64]) {
+    /// Begins to load what a write of these keys will need: no more than the index.
+    pub(crate) fn prefetch_index(&self, hashes: &[u64]) {
         let parts = self.parts.load();
-        let lines = hashes.iter().filter_map(|&hash| Some(part(&parts, hash)?.load_line(hash)));
-        std::hint::black_box(lines.fold(0, |seen, line| seen ^ line));
+        for &hash in hashes {
+            part(&parts, hash).into_iter().for_each(|part| part.prefetch_line(hash));
+        }
     }
 
     /// How many parts there may be when rows may take so many bytes; none if that changes too little to lose rows or make new parts for it.

@@ -10,6 +10,7 @@ use super::large_pages::{self, LARGE_PAGE_BYTES};
 use super::row::{Answer, ROW_WORDS_MAX, RowKey};
 use crate::cache::{Cache, Pinned};
 use crate::mutations::{Mutation, is_mutated};
+use crate::prefetch::prefetch;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -261,6 +262,12 @@ impl Part {
         if let Some(line) = self.line(hash) {
             line[0].store((line[0].load(Relaxed) | 1) + 1, Release);
         }
+    }
+
+    /// Begins to load the key's line of the index.
+    #[inline]
+    pub(super) fn prefetch_line(&self, hash: u64) {
+        self.line(hash).into_iter().for_each(prefetch);
     }
 
     /// Loads the key's line of the index; answers something that depends on it.
