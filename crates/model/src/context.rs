@@ -148,6 +148,12 @@ impl<'r> Context<'_, 'r> {
         Some((seen.part.clone()?, seen.all.incarnation, seen.all.count))
     }
 
+    /// An expanded collection that the command has read.
+    pub(crate) fn seen(&self, key: &[u8]) -> Option<(Incarnation, u64)> {
+        let seen = self.seen.borrow();
+        seen.iter().find(|seen| *seen.key == *key).map(|seen| (seen.all.incarnation, seen.all.count))
+    }
+
     /// A hash that was read and has fields that expire by themselves.
     pub(crate) fn hash_with_times(&self, key: &[u8]) -> Option<Expanded> {
         let seen = self.seen.borrow();

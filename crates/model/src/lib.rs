@@ -47,7 +47,7 @@ pub use effects::{Effect, Effects, Value};
 pub use element::{
     Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
     LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, covered, fields_due_from, incarnation_in,
-    incarnation_of, is_by_score, merge_changes, rest_of, string_bytes,
+    incarnation_of, is_by_score, is_named_by_key, merge_changes, rest_of, string_bytes,
 };
 pub use error::{Cause, ErrorReply, Stop};
 pub use float::{decimal_text, double_text};
@@ -69,5 +69,5 @@ pub use spec::{
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
 pub use view::{
     Label, Meta, PackedLimits, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET,
-    TAG_SORTED_SET, TAG_STREAM, TAG_STRING, View, gone_since, type_name,
+    TAG_SORTED_SET, TAG_STREAM, TAG_STRING, View, WholeRead, Window, gone_since, type_name,
 };

@@ -135,6 +135,9 @@ pub trait View {
         Err(no_elements())
     }
 
+    /// A hint: one of the next commands will probably read and write this element.
+    fn expect_write(&self, _key: &ElementKey<'_>) {}
+
     /// Visits a range of elements, with the changes of the commands before. `each` gets what an element's key has behind its space, and the value; the
     /// visit ends when it breaks. After [`Stop::WouldRead`] it may have been called already.
     fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
@@ -144,6 +147,17 @@ pub trait View {
     /// A part of this range that a command before has read, in the same buffer: elements there are had at once.
     fn read_part(&self, _range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         None
+    }
+
+    /// The tree key of a random member of a large set, with a short name, for a command that removes it; `None`: the command has to look for one. The view
+    /// may keep the others of a window for the commands that follow.
+    fn candidate(&self, _all: &ElementRange<'_>, _window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
+        Ok(None)
+    }
+
+    /// How far all elements of this range are read, on a thread that may wait.
+    fn whole_read(&self, _all: &ElementRange<'_>) -> WholeRead {
+        WholeRead::None
     }
 
     /// Deleted elements that the commands have read across so far in ranges that are not by score.
@@ -214,6 +228,20 @@ pub trait View {
 fn no_elements() -> Stop {
     ErrorReply::new("ERR the elements of large collections can't be read here").into()
 }
+
+/// See [`View::whole_read`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WholeRead {
+    /// Nothing of the collection is.
+    None,
+    /// A command waits for something of the collection, perhaps for them.
+    Awaited,
+    /// They were read for this command, and have not changed since.
+    Done,
+}
+
+/// Makes a random part of a set's members that is expected to have so many.
+pub type Window<'w, 'k> = &'w dyn Fn(usize) -> ElementRange<'k>;
 
 /// The size up to which a collection is packed. Beyond either limit it is expanded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

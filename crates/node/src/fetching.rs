@@ -6,7 +6,9 @@
 //! The trees don't show it: the newer write may have gone to a table, and out of the cache,
 //! already.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// The keys of one shard that are being read, under the shard's latch.
 #[derive(Default)]
@@ -17,6 +19,8 @@ pub(crate) struct Fetching {
 struct Interest {
     readers: usize,
     writes: u64,
+    /// Made when it is first asked for.
+    turn: Option<Arc<Mutex<()>>>,
 }
 
 impl Fetching {
@@ -26,8 +30,13 @@ impl Fetching {
             interest.readers += 1;
             return interest.writes;
         }
-        self.keys.insert(key.into(), Interest { readers: 1, writes: 0 });
+        self.keys.insert(key.into(), Interest { readers: 1, writes: 0, turn: None });
         0
+    }
+
+    /// What the readers of a key hold, one after the other, to read many of its elements.
+    pub(crate) fn turn(&mut self, key: &[u8]) -> Option<Arc<Mutex<()>>> {
+        Some(Arc::clone(self.keys.get_mut(key)?.turn.get_or_insert_default()))
     }
 
     /// Ends the interest of one reader.
@@ -38,6 +47,11 @@ impl Fetching {
                 self.keys.remove(key);
             }
         }
+    }
+
+    /// Whether a reader is interested in the key.
+    pub(crate) fn is_wanted(&self, key: &[u8]) -> bool {
+        !self.keys.is_empty() && self.keys.contains_key(key)
     }
 
     /// Notes that a key is written.

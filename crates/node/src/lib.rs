@@ -8,6 +8,7 @@
 mod answering;
 mod available;
 pub mod backup;
+mod candidates;
 mod census;
 /// TLS configurations that follow their files, and the reading of certificates and keys.
 pub mod certificates {

@@ -2,6 +2,7 @@
 //! the code that its clients have loaded. A [`LocalStore`] knows no other node, so the files that
 //! need only this can be read without those about clusters.
 
+use crate::candidates::Candidates;
 use crate::cursor::Cursors;
 use crate::execute::{KnownCode, LongScripts, Tools};
 use crate::functions::Functions;
@@ -57,6 +58,7 @@ pub(crate) struct LocalStore {
     pub(crate) timings: Timings,
     /// What is known of large sorted sets.
     pub(crate) ranks: Ranks,
+    candidates: Candidates,
     /// Memory that is used outside of the node.
     lent_bytes: AtomicU64,
     /// Of a node of a cluster; one without a cluster is always standalone.
@@ -99,6 +101,7 @@ impl LocalStore {
             pubsub: Arc::new(PubSub::new(epoch)),
             limits: Limits::of(&settings),
             ranks: Ranks::new(settings.ranks, settings.memory_bytes),
+            candidates: Candidates::default(),
             lent_bytes: AtomicU64::new(0),
             standalone_mode: Arc::default(),
             durability: AtomicU8::new(settings.durability as u8),
@@ -136,6 +139,7 @@ impl LocalStore {
             accesses: &self.accesses,
             namespaces: &self.namespaces,
             ranks: &self.ranks,
+            candidates: &self.candidates,
             expired: &self.timings.expired,
             takes_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
         }

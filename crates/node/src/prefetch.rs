@@ -21,6 +21,9 @@ const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 /// Longer values are stored apart, not in blocks with others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
 
+/// A long read waits no longer for another one of the same collection, which may be waiting for memory.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// What a blocked request needs before it can continue: records from the disk, or capacity in the
 /// write buffers.
 #[must_use]
@@ -94,6 +97,16 @@ impl Interest {
         fetching: &mut Fetching,
     ) -> Interest {
         Interest { local: Arc::clone(local), shard, key: key.to_vec(), mark: fetching.begin(key) }
+    }
+
+    /// Does a long read of the key's elements when no other one goes on; `None` if the key was written until then, so that nothing would come of it. Where
+    /// many clients need the same elements to change them, as at the end of a set that they pop, the first one does it for all.
+    fn in_turn<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        let Some(shard) = self.local.shard(self.shard) else { return Some(read()) };
+        let Some(turn) = shard.latch().fetching.turn(&self.key) else { return Some(read()) };
+        let _held = turn.try_lock_for(TURN_WAIT_MAX);
+        let is_newest = shard.latch().fetching.is_newest(&self.key, self.mark);
+        is_newest.then(read)
     }
 }
 
@@ -333,11 +346,18 @@ impl Fetched {
         for (wanted, (tree, interest)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
             let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) else { continue };
-            let entries = wanted.read(tree, &mut |more| {
-                bytes += more;
-                is_given_up = !goes_on(bytes);
-                !is_given_up && bytes <= bytes_max
-            })?;
+            let mut read = || {
+                wanted.read(tree, &mut |more| {
+                    bytes += more;
+                    is_given_up = !goes_on(bytes);
+                    !is_given_up && bytes <= bytes_max
+                })
+            };
+            let entries = match interest.as_ref().filter(|_| wanted.are_many()) {
+                Some(interest) => interest.in_turn(read),
+                None => Some(read()),
+            };
+            let Some(entries) = entries.transpose()? else { continue };
             if bytes > bytes_max {
                 self.elements.clear();
                 return Err(Error::TooLarge(format!(

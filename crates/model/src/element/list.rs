@@ -186,7 +186,8 @@ impl<'k> LongList<'k> {
         Ok(found)
     }
 
-    fn visit(
+    /// Shows the elements of some ranks.
+    pub(crate) fn visit(
         &self,
         context: &Context<'_, '_>,
         ranks: Range<usize>,
@@ -293,6 +294,10 @@ impl<'r> LongList<'r> {
     pub(crate) fn pop(mut self, context: &mut Context<'_, 'r>, end: End) -> Result<Bytes, Stop> {
         let element = self.end(context, end)?;
         self.cut(context, end, 1)?;
+        if let (Layout::Dense(first), Some(last)) = (&self.layout, self.all.count.checked_sub(1)) {
+            let next = first.wrapping_add(if end == End::Left { 0 } else { last });
+            context.view().expect_write(&self.entries().at(next));
+        }
         self.store(context);
         Ok(element)
     }

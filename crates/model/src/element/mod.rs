@@ -34,9 +34,10 @@ pub(crate) use growing::Growing;
 pub(crate) use list::{End, List};
 pub(crate) use long_reply::Told;
 pub use long_reply::{LongReply, LongReplyFn};
+pub use name::is_named_by_key;
 pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
-pub(crate) use part::{Part, ScoreRange};
+pub(crate) use part::{POPPED_APART_MAX, Part, ScoreRange};
 pub(crate) use range::{NameLimit, NameRange};
 
 use smallvec::SmallVec;
@@ -56,7 +57,8 @@ const OP_ID_BYTES: usize = 8;
 const REST: usize = 2 + INCARNATION_BYTES;
 
 /// A key of a tree: short ones need no allocation.
-pub type TreeKey = SmallVec<[u8; 36]>;
+pub type TreeKey = SmallVec<[u8; INLINE_KEY_BYTES]>;
+const INLINE_KEY_BYTES: usize = 36;
 
 /// The id of one lifetime of an expanded collection, never reused: the op id of the item that creates the collection, and an index within that item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -158,11 +160,11 @@ impl<'k> ElementKey<'k> {
 }
 
 fn first_key(incarnation: Incarnation, space: Space) -> TreeKey {
-    let mut key = TreeKey::new();
-    key.push(ELEMENT_KIND);
-    key.extend_from_slice(incarnation.as_bytes());
-    key.push(space.0);
-    key
+    // At once: a key that grows byte by byte costs more than a lookup of it.
+    let mut bytes = [ELEMENT_KIND; INLINE_KEY_BYTES];
+    bytes[1..REST - 1].copy_from_slice(&incarnation.0);
+    bytes[REST - 1] = space.0;
+    TreeKey::from_buf_and_len(bytes, REST)
 }
 
 /// What an element's tree key has behind its space.

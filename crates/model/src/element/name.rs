@@ -12,7 +12,7 @@
 //! 256 bytes the key has the first 256 and 16 bytes of its SHA-256; the value then begins with the whole name, preceded by its length.
 
 use super::expanded::{put_varint, varint};
-use super::{ElementKey, Incarnation, Space};
+use super::{ElementKey, Incarnation, Space, rest_of};
 use crate::effects::Value;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -69,6 +69,11 @@ pub(super) fn with_name<'k>(
             ElementKey::new(owner, incarnation, space, &[before, begin, digest])
         }
     }
+}
+
+/// Whether the tree key of a member by score has all of its name. Its entry then has no value.
+pub fn is_named_by_key(tree_key: &[u8]) -> bool {
+    rest_of(tree_key).len() <= SCORE_BYTES + NAME_BYTES_MAX
 }
 
 /// The value of an element with this name.

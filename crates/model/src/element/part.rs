@@ -9,6 +9,7 @@ use crate::context::{Context, damaged};
 use crate::error::{ErrorReply, Stop};
 use crate::number::places;
 use crate::packed::Packed;
+use crate::view::WholeRead;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -22,6 +23,8 @@ const SHORT_BYTES_MAX: usize = 64;
 const HASHES: u64 = 1 << 32;
 /// Commands that are sent together choose among so many more.
 const TOGETHER: usize = 8;
+/// Of a set with more members than this, pops that follow each other closely take theirs from one window.
+pub(crate) const POPPED_APART_MAX: u64 = 4_096;
 /// In so many windows too few elements may be found.
 const WINDOWS_MAX: usize = 4;
 
@@ -102,6 +105,12 @@ impl<'r> Context<'_, 'r> {
     /// Whether the command works on a part of the collection under this key.
     pub(crate) fn is_part(&self, key: &[u8]) -> bool {
         self.part_of(key).is_some()
+    }
+
+    /// How far all members of an expanded set are read; `None` if the command has seen no such set, or it has more than so many.
+    pub(crate) fn whole_read(&self, key: &[u8], count_max: u64) -> Option<WholeRead> {
+        let (incarnation, _) = self.seen(key).filter(|(_, count)| *count <= count_max)?;
+        Some(self.view().whole_read(&Members { key, shape: Shape::Set, incarnation }.by_name()))
     }
 
     /// The elements from a cursor on, about `count` of them, and the next cursor: 0 at the end. `None`: the collection is packed.
@@ -197,6 +206,13 @@ impl<'r> Context<'_, 'r> {
     /// At least so many elements, if there are as many: those whose hashes are in a random window. Were the next ones behind a random hash taken, most
     /// pops would come to the end of the longest gap that pops have left, and make it longer.
     fn some(&self, members: &Members<'_>, count: usize, all: u64) -> Result<Vec<Member>, Stop> {
+        if count == 1
+            && members.shape == Shape::Set
+            && all > POPPED_APART_MAX
+            && let Some(name) = self.candidate(members, all)?
+        {
+            return Ok(vec![(name, Vec::new())]);
+        }
         let (by_name, mut random) = (|| members.by_name(), self.random());
         let before = self.view().read_part(&by_name());
         let expected = count.saturating_add(if before.is_some() { TOGETHER } else { 2 * count.isqrt() });
@@ -230,6 +246,23 @@ impl<'r> Context<'_, 'r> {
             found.extend(self.members(members, &by_name().before(&from), 0, left)?);
         }
         Ok(found)
+    }
+
+    /// A random member of a large set, if the view has one at hand.
+    fn candidate(&self, members: &Members<'_>, all: u64) -> Result<Option<Vec<u8>>, Stop> {
+        let window = |expected: usize| {
+            // It may begin before the first hash, so that each is as likely to be in it.
+            let width = (HASHES / all).max(1).saturating_mul(expected as u64);
+            let to = self.random().u64(1..HASHES.saturating_add(width));
+            let from = u32::try_from(to.saturating_sub(width)).unwrap_or(u32::MAX);
+            let window = members.by_name().from(&from.to_be_bytes());
+            match u32::try_from(to) {
+                Ok(to) => window.before(&to.to_be_bytes()),
+                Err(_) => window,
+            }
+        };
+        let key = self.view().candidate(&members.by_name(), &window)?;
+        Ok(key.and_then(|key| Some(rest_of(&key).get(HASH_BYTES..)?.to_vec())))
     }
 
     /// The names and values of a range, without the first `skip` of them, and at most `count`.

@@ -2,6 +2,7 @@
 
 use super::elements::LOOKED_AT;
 use crate::node::{Node, NodeParts};
+use crate::prefetch::Prefetch;
 use crate::session::{Request, Session};
 use crate::settings::NodeSettings;
 use kvorum_catalog::namespace::NamespaceId;
@@ -46,6 +47,16 @@ impl Side {
             }
         }
         replies
+    }
+
+    /// Begins with a command of another client: its reply, or what it waits for.
+    pub(super) fn begin(&self, session: &mut Session, words: &[&[u8]]) -> Result<Reply, Prefetch> {
+        let (args, mut replies) = (Args::new(words), Vec::new());
+        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+        self.node
+            .execute(session, &[request], &mut replies)
+            .blocked
+            .map_or_else(|| Ok(replies.remove(0)), Err)
     }
 
     /// The reply to a command, and the entries of elements that were looked at for it.

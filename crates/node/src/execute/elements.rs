@@ -12,8 +12,8 @@ use crate::ranks::{Void, behind};
 use bytes::Bytes;
 use kvorum_engine::{Cached, Found, ScanLimit, Tree, View as TreeView, Visited};
 use kvorum_model::{
-    Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Stop, Value, View, Visit, merge_changes,
-    rest_of,
+    Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Stop, Value, View, Visit, WholeRead,
+    merge_changes, rest_of,
 };
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -69,6 +69,15 @@ impl<S: Site> BufferView<'_, '_, S> {
         found.mark.is_some_and(|mark| fetching.is_newest(&wanted.owner, mark)).then_some(found)
     }
 
+    pub(super) fn fetched_whole(&self, all: &ElementRange<'_>) -> WholeRead {
+        let fetching = self.site.fetching(self.namespace, all.owner());
+        if !fetching.is_some_and(|fetching| fetching.is_wanted(all.owner())) {
+            return WholeRead::None;
+        }
+        let fetched = self.fetched_elements(&WantedElements::range(self.namespace, all));
+        fetched.map_or(WholeRead::Awaited, |_| WholeRead::Done)
+    }
+
     pub(super) fn stored_element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         let changes = self.overlay.elements(self.namespace);
         if let Some(change) = changes.and_then(|all| all.get(self.shard(key.owner()), key.tree_key())) {
@@ -96,7 +105,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let none = ElementChanges::default();
         let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
         merge_changes((self.shard(range.owner()), range), changes, each, |range, each| {
-            self.visit_together(range, each)
+            if self.visit_front(range, &mut *each)? { Ok(()) } else { self.visit_together(range, each) }
         })
     }
 

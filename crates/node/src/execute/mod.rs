@@ -2,6 +2,7 @@
 //! waiting for a disk.
 
 mod cache_miss;
+mod candidates;
 mod chunked;
 mod code;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod direct_writes;
 pub(crate) mod early_loads;
 mod elements;
 mod evaluation;
+mod front;
 pub(crate) mod group;
 mod guard;
 mod idempotency;

@@ -20,7 +20,7 @@ const BUCKET_SIZES_MAX: u64 = 8;
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// The set of a range as its tree has it; `None`: that is not in memory, or nothing is to be remembered.
-    fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<SetNow<'k>> {
+    pub(super) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<SetNow<'k>> {
         self.tools.ranks.every()?;
         let (incarnation, owner) = (incarnation_of(range.bounds().0)?, range.owner());
         Some(SetNow {

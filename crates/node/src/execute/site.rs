@@ -3,6 +3,7 @@
 //! to know which.
 
 use super::code::KnownCode;
+use crate::candidates::Candidates;
 use crate::cursor::Cursors;
 use crate::expired::ExpiredKeys;
 use crate::fetching::Fetching;
@@ -38,6 +39,7 @@ pub(crate) struct Tools<'n> {
     pub(crate) accesses: &'n Accesses,
     pub(crate) namespaces: &'n Table,
     pub(crate) ranks: &'n Ranks,
+    pub(crate) candidates: &'n Candidates,
     pub(crate) expired: &'n ExpiredKeys,
     /// Whether the store's folder has the format that elements of expanded collections need.
     pub(crate) takes_elements: bool,

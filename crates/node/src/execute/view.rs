@@ -20,7 +20,7 @@ use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
     Anchor, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits, Record, Reply,
-    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, gone_since,
+    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window, gone_since,
 };
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -306,12 +306,27 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         self.stored_element(key)
     }
 
+    fn expect_write(&self, key: &ElementKey<'_>) {
+        self.site
+            .tree(self.namespace, key.owner())
+            .into_iter()
+            .for_each(|tree| tree.prefetch_to_write(key.tree_key()));
+    }
+
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         self.stored_elements(range, each)
     }
 
     fn read_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         self.kept_part(range)
+    }
+
+    fn candidate(&self, all: &ElementRange<'_>, window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
+        self.next_candidate(all, window)
+    }
+
+    fn whole_read(&self, all: &ElementRange<'_>) -> WholeRead {
+        self.fetched_whole(all)
     }
 
     fn crossed(&self) -> u64 {

@@ -1,6 +1,7 @@
-//! What is known of one sorted set: where it has no members (the boundary cache), and the rank index.
+//! What is known of one sorted set: where it has no members and which come first (the boundary cache), and the rank index.
 
 use super::buckets::{Bucket, Buckets, Key};
+use super::front::Front;
 use super::voids::{Void, Voids};
 use kvorum_engine::Version;
 
@@ -21,6 +22,7 @@ pub(super) struct KnownSet {
     pub(super) owner: Box<[u8]>,
     pub(super) version: Version,
     pub(super) voids: Voids,
+    pub(super) front: Front,
     /// No member is behind this key; `None`: that is not known.
     last: Option<Key>,
     pub(super) buckets: Option<Buckets>,
@@ -74,7 +76,7 @@ impl KnownSet {
     pub(super) fn bytes(&self) -> usize {
         let of_key = |key: &Option<Key>| key.as_ref().map_or(0, |key| key.len());
         let log = self.log.as_ref().map_or(0, |log| log.bytes + log.changes.len() * CHANGE_BYTES);
-        let others = of_key(&self.last) + self.voids.bytes();
+        let others = of_key(&self.last) + self.voids.bytes() + self.front.bytes();
         SET_BYTES + self.owner.len() + others + log + self.buckets.as_ref().map_or(0, Buckets::bytes)
     }
 
@@ -88,6 +90,7 @@ impl KnownSet {
                 self.log = None;
             }
         }
+        self.front.change(key, is_added);
         if is_added {
             self.voids.fill(key);
         }

@@ -1,6 +1,6 @@
 //! What a node remembers of large sorted sets, so that their commands need not read what is not asked for:
 //!
-//! - the **boundary cache**: where the first member is, and other places without members. Reads leave out the tombstones of everything that was popped
+//! - the **boundary cache**: the first members, and places without any. Reads leave out the tombstones of everything that was popped
 //!   there, which are crossed once.
 //! - the **rank index**: members with their ranks, all of them as long as there is memory for it. `ZRANK`, `ZCOUNT` and `ZRANGE` deep inside begin at the
 //!   next one.
@@ -11,6 +11,7 @@
 
 mod buckets;
 mod changes;
+mod front;
 mod known_set;
 mod voids;
 
@@ -24,6 +25,7 @@ use known_set::KnownSet;
 use kvorum_engine::{TreeId, Version};
 use kvorum_model::Incarnation;
 use parking_lot::Mutex;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// A part of the memory setting, at most.
@@ -199,6 +201,38 @@ impl Ranks {
     ) -> Option<(Key, Key)> {
         let found = self.with(set, false, |known| Some(known.voids.next_part((low, high), is_backward)));
         found.unwrap_or_else(|| Some((low.into(), high.into())))
+    }
+
+    /// Shows the first so many members of a range, if they are known, and answers whether they are. `each` must not ask for anything here.
+    pub(crate) fn visit_front(
+        &self,
+        set: SetNow<'_>,
+        range: (&[u8], &[u8]),
+        count: usize,
+        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> bool {
+        let visit =
+            |known: &mut KnownSet| Some(known.front.of(range, count).map(|mut all| all.try_for_each(each)));
+        self.with(set, false, visit).flatten().is_some()
+    }
+
+    /// The key before which all members are known, empty if none is; `None`: the set is not known, or enough of its members are.
+    pub(crate) fn front_end(&self, set: SetNow<'_>) -> Option<Key> {
+        self.with(set, false, |known| {
+            let (end, has_room) = known.front.end();
+            Some(has_room.then(|| end.into()))
+        })
+        .flatten()
+    }
+
+    /// These are all members from that key up to `end`. `low`: no key of the set is before it.
+    pub(crate) fn extend_front(&self, set: SetNow<'_>, low: &[u8], members: Vec<Key>, end: Key) {
+        self.with(set, false, |known| {
+            known.front.extend(members, end);
+            // Those who scan need not cross what was popped from the front.
+            known.voids.add(Void { from: low.into(), to: known.front.first().into(), crossed: 0 });
+            Some(())
+        });
     }
 
     /// A set has no members there.

@@ -37,9 +37,15 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) => {
-            let elements = list.range(context, wanted)?;
-            elements.iter().try_for_each(|element| room.take(element.len()))?;
-            return Ok(Reply::Array(elements.into_iter().map(Reply::Bulk).collect()));
+            let (mut elements, mut fits) = (Vec::with_capacity(wanted.len()), Ok(()));
+            list.visit(context, wanted, false, &mut |element| {
+                if fits.is_ok() {
+                    fits = room.take(element.len());
+                    elements.push(Reply::Bulk(element.clone()));
+                }
+            })?;
+            fits?;
+            return Ok(Reply::Array(elements));
         }
     };
     let elements = from(&list, wanted.start).take(wanted.len());

@@ -77,6 +77,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, COUNT.since("3.2.0")])
         .tips(RANDOM)
         .costs(PER_SET)
+        .differs("In a set of more than 4,096 members, single pops within 20 ms of each other choose among the same random window of about 128 or fewer, which lacks members that were added meanwhile.")
         .docs("1.0.0", "Removes random members from a set and returns them."),
     spec("srandmember", -2, random::srandmember)
         .key(RO_ACCESS)

@@ -4,18 +4,19 @@ use super::super::distinct::without;
 use super::super::pick::{Choice, Count, chosen};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::Part;
+use crate::element::{POPPED_APART_MAX, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::Packed;
 use crate::reply::Reply;
-use crate::view::TAG_SET;
+use crate::view::{TAG_SET, WholeRead};
 
 /// `SPOP` writes the rest of a set anew if it has at most so many members …
-const REWRITTEN_MAX: u64 = 4_096;
-/// … and so many deleted ones were read across for it. Earlier, those who pop at the same time would still be fast enough to change the set again and
-/// again while it is read.
+const REWRITTEN_MAX: u64 = POPPED_APART_MAX;
+/// … and so many deleted ones were read across for it.
 const CROSSED_MIN: u64 = 2_048;
+/// With so many it joins a command that waits for elements already: a pop in between would make that one's read worthless.
+const CROSSED_TO_JOIN_MIN: u64 = CROSSED_MIN / 8;
 
 pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let wanted = match args.from(2) {
@@ -41,11 +42,16 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
 /// Members of which some are popped: the whole set once reading across those popped before costs more than writing the rest anew, without them.
 fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<Packed, Stop> {
     let before = context.view().crossed();
-    let part = context.part(key, TAG_SET, &Part::Random(wanted))?;
+    let part = context.part(key, TAG_SET, &Part::Random(wanted));
     let crossed = context.view().crossed() - before;
-    let is_small = context.part_of(key).is_some_and(|(_, _, count)| count <= REWRITTEN_MAX);
-    if crossed < CROSSED_MIN || !is_small {
-        return Ok(part);
+    let is_worth = match context.whole_read(key, REWRITTEN_MAX) {
+        None => false,
+        Some(WholeRead::None) => crossed >= CROSSED_MIN,
+        Some(WholeRead::Awaited) => crossed >= CROSSED_TO_JOIN_MIN,
+        Some(WholeRead::Done) => true,
+    };
+    if !is_worth || matches!(part, Err(Stop::Error(_))) {
+        return part;
     }
     context.forget_part(key);
     context.collection(key, TAG_SET)

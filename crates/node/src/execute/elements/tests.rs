@@ -1,5 +1,6 @@
 use super::super::counted_node::Side;
 use super::LOOKED_AT;
+use crate::session::Session;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 
@@ -64,4 +65,49 @@ fn the_rest_of_a_popped_set_is_written_anew() {
     }
     assert_eq!(side.run("EXISTS s"), Reply::Integer(0));
     assert_eq!(at_last, 0, "they are in one record by then");
+}
+
+// Each of the clients that popped the last members had the whole set read, across all that was popped, and the pops of the others made that worthless.
+#[test]
+fn the_rest_of_a_set_is_read_once_for_all_that_pop_it() {
+    let mut side = filled(100);
+    side.run("SPOP s 99800");
+    // Brings the tombstones into order.
+    side.run("SRANDMEMBER s");
+    let pop: &[&[u8]] = &[b"SPOP", b"s"];
+    let mut sessions: Vec<_> = (0..20).map(|_| Session::new()).collect();
+    let waiting: Vec<_> = sessions.iter_mut().map(|session| side.begin(session, pop).unwrap_err()).collect();
+    let mut read_bytes = vec![0; sessions.len()];
+    for ((session, prefetch), read_bytes) in sessions.iter_mut().zip(waiting).zip(&mut read_bytes) {
+        let mut next = Err(prefetch);
+        // Writes may have to wait for a flush, too.
+        while let Err(prefetch) = next {
+            let fetched = prefetch.run();
+            *read_bytes = fetched.value_bytes().max(*read_bytes);
+            session.resume(fetched);
+            next = side.begin(session, pop);
+        }
+        assert!(matches!(next, Ok(Reply::Bulk(_))));
+    }
+    let is_whole = |bytes: &&u64| **bytes >= 100 * 20;
+    assert_eq!(read_bytes.iter().filter(is_whole).count(), 1, "{read_bytes:?}");
+    assert_eq!(side.run("SCARD s"), Reply::Integer(180));
+}
+
+// Each pop had a window of its own scanned.
+#[test]
+fn pops_that_follow_each_other_share_a_window_and_take_only_what_is_still_there() {
+    let (mut side, mut dice) = (filled(10), fastrand::Rng::with_seed(3));
+    let mut left: BTreeSet<_> = (0..10_000).map(|number| format!("m{number:06}")).collect();
+    let (mut looked_at, mut of_lower_half) = (0, 0);
+    for _ in 0..2_000 {
+        let (reply, entries) = side.counted("SPOP s");
+        let Reply::Bulk(member) = reply else { panic!("{reply:?}") };
+        assert!(left.remove(std::str::from_utf8(&member).unwrap()));
+        (looked_at, of_lower_half) = (looked_at + entries, of_lower_half + usize::from(member < "m005000"));
+        let other = format!("m{:06}", dice.usize(..10_000));
+        assert_eq!(side.run(&format!("SREM s {other}")), Reply::count(left.remove(&other).into()));
+    }
+    assert!(looked_at < 2_000 * 2 && (900..1_100).contains(&of_lower_half), "{looked_at}, {of_lower_half}");
+    assert_eq!(side.run("SCARD s"), Reply::count(left.len()));
 }

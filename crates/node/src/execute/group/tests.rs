@@ -1,4 +1,5 @@
 use super::*;
+use crate::candidates::Candidates;
 use crate::cursor::Cursors;
 use crate::execute::KnownCode;
 use crate::execute::idempotency::{IDEMPOTENCY_MS, idempotency_record_key};
@@ -72,6 +73,7 @@ struct World {
     accesses: Accesses,
     namespaces: Table,
     ranks: Ranks,
+    candidates: Candidates,
     expired: ExpiredKeys,
 }
 
@@ -108,6 +110,7 @@ impl World {
             accesses: Accesses::new(NOW_MS),
             namespaces,
             ranks: Ranks::new(RankSettings::default(), 1 << 20),
+            candidates: Candidates::default(),
             expired: ExpiredKeys::default(),
         }
     }
@@ -145,6 +148,7 @@ impl World {
                 accesses: &self.accesses,
                 namespaces: &self.namespaces,
                 ranks: &self.ranks,
+                candidates: &self.candidates,
                 expired: &self.expired,
                 takes_elements: true,
             },

@@ -1,5 +1,6 @@
 use super::super::counted_node::Side;
 use kvorum_model::Reply;
+use std::collections::BTreeSet;
 
 /// Adds members whose scores are their numbers.
 fn add(side: &mut Side, numbers: std::ops::Range<usize>) {
@@ -104,4 +105,39 @@ fn a_rank_is_found_among_few_members_wherever_the_set_has_grown() {
     few(&mut side, 3_000);
     let (reply, looked_at) = side.counted("ZRANK q n1505");
     assert!(reply == Reply::Integer(2_001 + 1_505) && looked_at < 100, "{reply:?}, {looked_at} entries");
+}
+
+// Each pop scanned for the first member, across those that were popped just before.
+#[test]
+fn pops_take_the_first_members_from_memory_whatever_is_added_and_removed_among_them() {
+    let (mut side, mut dice) = (Side::new(), fastrand::Rng::with_seed(9));
+    add(&mut side, 0..4_000);
+    let mut members: BTreeSet<_> = (0..4_000_i32).map(|number| (number, format!("m{number:06}"))).collect();
+    let (mut pops, mut scans) = (0, 0);
+    for round in 0..4_000 {
+        let near = members.iter().nth(dice.usize(..40)).unwrap().clone();
+        let name = format!("n{round}{}", "g".repeat(if round % 500 == 0 { 300 } else { 0 }));
+        match dice.u8(..8) {
+            0 => {
+                side.run_together(&[&format!("ZADD q {} {name}", near.0 - 20), "ZRANGE q 0 3"]);
+                members.insert((near.0 - 20, name));
+            }
+            1 => {
+                side.run(&format!("ZREM q {}", near.1));
+                members.remove(&near);
+            }
+            2 => {
+                side.run(&format!("ZINCRBY q 9 {}", near.1));
+                members.remove(&near);
+                members.insert((near.0 + 9, near.1));
+            }
+            _ => {
+                let ((reply, looked_at), (score, name)) =
+                    (side.counted("ZPOPMIN q"), members.pop_first().unwrap());
+                assert_eq!(reply, Reply::Array(vec![Reply::bulk(name), Reply::Double(score.into())]));
+                (pops, scans) = (pops + 1, scans + usize::from(looked_at > 0));
+            }
+        }
+    }
+    assert!(scans < pops / 8, "{scans} scans for {pops} pops");
 }

@@ -1,0 +1,68 @@
+//! Random members for pops that follow each other closely. One scan of a random window finds some for all of them. Nothing keeps these up to date:
+//! each is looked up when its turn comes, and any member that is still there is a right answer.
+
+use super::site::Site;
+use super::view::BufferView;
+use crate::candidates::{MEMBERS_MAX, Next};
+use kvorum_engine::{Cached, FoundKind, Tree};
+use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
+use std::ops::ControlFlow;
+
+impl<S: Site> BufferView<'_, '_, S> {
+    /// See [`View::candidate`].
+    pub(super) fn next_candidate(
+        &self,
+        all: &ElementRange<'_>,
+        window: Window<'_, '_>,
+    ) -> Result<Option<TreeKey>, Stop> {
+        let tree = self.site.tree(self.namespace, all.owner()).filter(|_| self.is_write);
+        let Some(tree) = tree else { return Ok(None) };
+        self.check_latched(all.owner())?;
+        let (set, mut has_read) = ((tree.id(), all.bounds().0), false);
+        loop {
+            match self.tools.candidates.next(set, self.now_ms) {
+                Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
+                Next::Key(_) => {}
+                Next::Read(members) if !has_read => {
+                    has_read = true;
+                    let keys = self.read_candidates(tree, set.1, &window(members))?;
+                    self.tools.candidates.keep(set, self.now_ms, keys);
+                }
+                Next::Read(_) | Next::Alone => return Ok(None),
+            }
+        }
+    }
+
+    /// Whether it is known without the disk that a set has a member.
+    fn is_member(&self, tree: &Tree, owner: &[u8], key: &[u8]) -> bool {
+        let changes = self.overlay.elements(self.namespace);
+        match changes.and_then(|all| all.get(self.shard(owner), key)) {
+            Some(change) => change.value.is_some(),
+            None => {
+                matches!(tree.version_to_write(key), Ok(Cached::Ready(Some(found))) if found.kind == FoundKind::Value)
+            }
+        }
+    }
+
+    /// The members of a window as far as they are in memory, in random order. None if one has a long name, which is in its value.
+    fn read_candidates(
+        &self,
+        tree: &Tree,
+        prefix: &[u8],
+        window: &ElementRange<'_>,
+    ) -> Result<Vec<TreeKey>, Stop> {
+        let mut keys = Vec::new();
+        self.visit_entries(tree, &window.clone().limit(2 * MEMBERS_MAX), &mut |rest, value| {
+            if !value.is_empty() {
+                keys.clear();
+                return ControlFlow::Break(());
+            }
+            let mut key = TreeKey::from_slice(prefix);
+            key.extend_from_slice(rest);
+            keys.push(key);
+            ControlFlow::Continue(())
+        })?;
+        fastrand::Rng::with_seed(!self.seed()).shuffle(&mut keys);
+        Ok(keys)
+    }
+}

@@ -1,0 +1,130 @@
+//! The first members of a sorted set that is popped like a queue. They are read some at a time, and writers take them along: most pops scan nothing.
+
+use super::buckets::Key;
+use kvorum_model::is_named_by_key;
+use std::collections::VecDeque;
+
+/// Members that are known at most.
+const MEMBERS_MAX: usize = 256;
+
+/// What a member takes beside the bytes of its key.
+const MEMBER_BYTES: usize = size_of::<Key>() + 16;
+
+/// All members before a key, none of which has a long name: so their entries have no values.
+#[derive(Debug, Default)]
+pub(super) struct Front {
+    members: VecDeque<Key>,
+    /// Empty while nothing is known.
+    end: Key,
+    key_bytes: usize,
+}
+
+impl Front {
+    /// What it takes in memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.key_bytes + self.end.len() + self.members.len() * MEMBER_BYTES
+    }
+
+    /// The first key that nothing is known of, and whether more members may come.
+    pub(super) fn end(&self) -> (&[u8], bool) {
+        (&self.end, self.members.len() < MEMBERS_MAX)
+    }
+
+    /// No member is before this key.
+    pub(super) fn first(&self) -> &[u8] {
+        self.members.front().unwrap_or(&self.end)
+    }
+
+    /// The first so many members of a range, or all that it has; `None`: not all of these are known.
+    pub(super) fn of(
+        &self,
+        (low, high): (&[u8], &[u8]),
+        count: usize,
+    ) -> Option<impl Iterator<Item = &[u8]>> {
+        let from = self.place(low);
+        let is_known = *high <= *self.end || self.members.len() - from >= count;
+        let members = self.members.range(from..).map(|key| &**key);
+        is_known.then(|| members.take(count).take_while(move |key| *key < high))
+    }
+
+    fn place(&self, key: &[u8]) -> usize {
+        // Nearly always the first one.
+        if *key <= *self.first() { 0 } else { self.members.partition_point(|member| **member < *key) }
+    }
+
+    /// These are all members from the former end up to a new one.
+    pub(super) fn extend(&mut self, members: Vec<Key>, end: Key) {
+        self.end = end;
+        for key in members {
+            self.change(&key, true);
+        }
+    }
+
+    /// A member was added or removed.
+    pub(super) fn change(&mut self, key: &[u8], is_added: bool) {
+        if *key >= *self.end {
+            return;
+        }
+        let is_last = self.members.back().is_none_or(|last| **last < *key);
+        let at = if is_last { self.members.len() } else { self.place(key) };
+        match (self.members.get(at).is_some_and(|member| **member == *key), is_added) {
+            (true, false) => self.key_bytes -= self.members.remove(at).map_or(0, |gone| gone.len()),
+            (false, true) => {
+                self.key_bytes += key.len();
+                self.members.insert(at, key.into());
+                self.end_before(if is_named_by_key(key) { MEMBERS_MAX } else { at });
+            }
+            _ => {}
+        }
+    }
+
+    /// Forgets the members from a place on.
+    fn end_before(&mut self, at: usize) {
+        while self.members.len() > at
+            && let Some(last) = self.members.pop_back()
+        {
+            self.key_bytes -= last.len();
+            self.end = last;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn what_it_answers_is_what_the_set_has() {
+        let (mut dice, mut answers) = (fastrand::Rng::with_seed(7), 0);
+        let key = |number: u16| -> Key {
+            let name = if number % 701 == 700 { 400 } else { 0 };
+            [&number.to_be_bytes()[..], &vec![0; name]].concat().into()
+        };
+        for _ in 0..20 {
+            let (mut front, mut members) = (Front::default(), BTreeSet::new());
+            for _ in 0..2_000 {
+                let one = key(dice.u16(..1_000));
+                if dice.u8(..20) == 0 && *front.end < *one {
+                    let more = members.range(front.end.clone()..one.clone()).cloned().collect();
+                    front.extend(more, one);
+                } else if dice.u8(..3) > 0 {
+                    front.change(&one, true);
+                    members.insert(one);
+                } else {
+                    front.change(&one, false);
+                    members.remove(&one);
+                }
+                let (low, count) = (dice.u16(..300), dice.usize(1..40));
+                let (low, high) = (key(low), key(low + dice.u16(..900)));
+                if let Some(found) = front.of((&low, &high), count) {
+                    assert!(found.eq(members.range(low.clone()..high.clone()).take(count).map(|key| &**key)));
+                    answers += 1;
+                }
+                assert!(front.members.len() <= MEMBERS_MAX && front.members.iter().all(|key| key.len() == 2));
+                assert_eq!(front.key_bytes, 2 * front.members.len());
+            }
+        }
+        assert!(answers > 10_000, "{answers}");
+    }
+}
