@@ -4,6 +4,7 @@ use std::path::Path;
 
 mod fjall;
 pub(crate) mod kvorum;
+#[cfg(feature = "rocksdb")]
 mod rocksdb;
 
 /// What a workload needs of an engine.
@@ -26,10 +27,11 @@ pub(crate) trait Engine: Send + Sync {
 pub(crate) fn open(engine: &str, folder: &Path, cache_bytes: u64) -> Box<dyn Engine> {
     match engine {
         "kvorum" => Box::new(kvorum::open(folder, cache_bytes)),
+        #[cfg(feature = "rocksdb")]
         "rocksdb" => Box::new(rocksdb::open(folder, cache_bytes)),
         "fjall" => Box::new(fjall::open(folder, cache_bytes)),
         odd => {
-            eprintln!("no engine {odd:?}; there are: kvorum rocksdb fjall");
+            eprintln!("no engine {odd:?}; there are: kvorum, fjall, and rocksdb unless it was built without default features");
             std::process::exit(2);
         }
     }
