@@ -40,6 +40,7 @@ mod quarantine;
 mod read;
 mod records;
 mod role;
+mod serving_id;
 mod short_list;
 mod status;
 mod trace;

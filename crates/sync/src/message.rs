@@ -270,7 +270,7 @@ pub struct Piece {
     pub way: TransferKind,
     /// Items of this piece, where it carries whole items.
     pub items: Vec<OpId>,
-    /// Where the piece ends.
+    /// Which serving of the transfer the piece belongs to, and where it ends.
     pub cursor: Arc<[u8]>,
     /// Set on the last piece: which of the doubtful ones are final.
     pub end: Option<Vec<OpId>>,

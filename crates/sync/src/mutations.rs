@@ -71,6 +71,8 @@ pub enum Rule {
     FloorAwaitsTransfer,
     /// Pieces of another transfer or epoch are dropped.
     PieceOfThisTransfer,
+    /// Pieces of a second serving of the same transfer are dropped: they continue other pieces.
+    PieceOfThisServing,
     /// The shard's time does not fall by as much as good clocks differ, over epochs too.
     TimeNeverFalls,
     /// Where it is further ahead of the leader's clock, a clock was wrong, and it follows that back.

@@ -18,6 +18,7 @@ use crate::effect::{Alarm, Effect, Effects};
 use crate::input::Input;
 use crate::message::{Fetch, Message, Piece, TransferKind, Want};
 use crate::mutations::Rule;
+use crate::serving_id::ServingId;
 use crate::types::{Epoch, Moment, OpId, StoreId, TransferId};
 
 /// Repetitions to one source before the next one is asked.
@@ -33,6 +34,8 @@ pub(crate) struct Incoming {
     /// The next piece to take, and how many of the taken ones are durable.
     next: u64,
     ingested: u64,
+    /// The serving that piece 0 came from.
+    serving: Option<ServingId>,
     cursor: Arc<[u8]>,
     last: Option<u64>,
     last_heard: Moment,
@@ -67,6 +70,7 @@ impl Incoming {
             source: 0,
             next: 0,
             ingested: 0,
+            serving: None,
             cursor: Arc::new([]),
             last: None,
             last_heard: now,
@@ -105,7 +109,10 @@ impl Incoming {
     /// Takes the next piece; any other one is a late or repeated one.
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) {
         let ours = piece.transfer == self.id && piece.epoch == core.promise.epoch;
+        let (serving, cursor) = ServingId::split(&piece.cursor);
+        let continues = self.next == 0 || serving == self.serving;
         if (!ours && core.config.holds(Rule::PieceOfThisTransfer))
+            || (!continues && core.config.holds(Rule::PieceOfThisServing))
             || piece.number != self.next
             || self.last.is_some()
         {
@@ -115,7 +122,7 @@ impl Incoming {
         self.tries = 0;
         self.next += 1;
         self.way = piece.way;
-        self.cursor = piece.cursor.clone();
+        (self.serving, self.cursor) = (serving, cursor.into());
         self.items.extend_from_slice(&piece.items);
         if let Some(confirmed) = &piece.end {
             self.confirmed.extend_from_slice(confirmed);
@@ -183,6 +190,7 @@ impl Incoming {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Serving {
     id: TransferId,
+    own_id: ServingId,
     to: StoreId,
     epoch: Epoch,
     want: Want,
@@ -215,6 +223,8 @@ impl Serving {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Servings {
     list: Vec<Serving>,
+    /// Servings begun in this run.
+    begun: u64,
 }
 
 impl Servings {
@@ -263,13 +273,15 @@ impl Servings {
             out.send(from, Message::CannotServe { transfer: fetch.transfer });
             return;
         };
+        self.begun += 1;
         let mut serving = Serving {
             id: fetch.transfer,
+            own_id: ServingId { nonce: core.nonce, number: self.begun },
             to: from,
             epoch: fetch.epoch,
             want: fetch.want,
             way,
-            cursor: fetch.cursor,
+            cursor: ServingId::split(&fetch.cursor).1.into(),
             next: 0,
             credit: fetch.credit,
             last: None,
@@ -289,7 +301,7 @@ impl Servings {
                 if end.is_some() {
                     serving.last = Some(number);
                 }
-                let (epoch, way) = (serving.epoch, serving.way);
+                let (epoch, way, cursor) = (serving.epoch, serving.way, serving.own_id.before(&cursor));
                 let piece = Piece { transfer, epoch, number, way, items, cursor, end };
                 out.send(serving.to, Message::Piece(Box::new(piece)));
             }

@@ -42,9 +42,10 @@ impl ShardReplica {
             self.sources.serving.insert(transfer, serving);
         }
         let Some(serving) = self.sources.serving.get_mut(&transfer) else { return };
-        if let Some(piece) = serving.kept(number) {
+        // A serving that has ended only waits for its job. Its pieces must not pass for those of a new one.
+        if let Some(piece) = serving.kept(number).filter(|_| !serving.ended) {
             self.again.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
-        } else if number < serving.read {
+        } else if serving.ended || number < serving.read {
             self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
         } else if !serving.wanted.contains(&number) {
             serving.wanted.push_back(number);

@@ -132,6 +132,18 @@ fn members_keep_the_time_of_a_wrong_clock() {
     });
 }
 
+/// The source of a transfer restarted and served it anew as a delta. The receiver took piece 0 of
+/// the items and piece 1 of the delta, and kept an old value for good. Few seeds meet that.
+#[test]
+fn members_mix_the_pieces_of_two_servings() {
+    let plan = cluster::plan_of(5043);
+    assert_eq!(cluster::run_plan(&plan, false).failure, None);
+    let mut config = cluster::config_of(&plan);
+    config.core.mutations = config.core.mutations.without(Rule::PieceOfThisServing);
+    let failure = cluster::run_with(&plan, config, DriverRules::default(), false).failure;
+    assert!(failure.is_some_and(|failure| failure.starts_with("one prefix")));
+}
+
 // Of the node around it.
 driver_rules! {
     durable_told_too_early: syncs_before_durable;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvorum_sync::{
     Config, Digest, Effect, Gather, Input, Item, Membership, Message, OpId, Piece, Promise, Promised,
-    Proposal, ReadAnswer, ReadScope, ReplicaState, Rule, ShortList, Token, TransferId, TransferKind,
+    Proposal, ReadAnswer, ReadScope, Replica, ReplicaState, Rule, ShortList, Token, TransferId, TransferKind,
 };
 
 use crate::group::{Group, config, epoch, item, op, store, without};
@@ -121,6 +121,54 @@ fn a_piece_of_another_transfer_is_dropped() {
             &mut out,
         );
         !out.as_slice().iter().any(|effect| matches!(effect, Effect::Ingest { .. }))
+    });
+}
+
+/// The source restarted and served the repeated first fetch anew, in another way. The receiver took
+/// the late piece 0 of the first serving and piece 1 of the second, and lacked what lay between.
+#[test]
+fn a_piece_of_another_serving_of_the_transfer_is_dropped() {
+    bites(Rule::PieceOfThisServing, |config| {
+        let mut group = Group::led(config);
+        let upto = group.propose(1, &[]).unwrap();
+        group.cut_off(3);
+        group.settle();
+        group.heal();
+        let upto = kvorum_sync::Applied { op: upto, ..kvorum_sync::Applied::default() };
+        let resume = Message::Resume { epoch: epoch(1), upto, sources: ShortList::one(store(1)) };
+        let mut receiver = group.replica(3).clone();
+        let step = |replica: &mut Replica, input: Input| {
+            let mut out = kvorum_sync::Effects::new();
+            replica.step(group.now, input, &mut out);
+            out.as_slice().to_vec()
+        };
+        let sent = |effects: Vec<Effect>| {
+            let message = effects.into_iter().find_map(|effect| match effect {
+                Effect::Send { message: message @ (Message::Fetch(_) | Message::Piece(_)), .. } => {
+                    Some(message)
+                }
+                _ => None,
+            });
+            message.unwrap()
+        };
+        let fetch = sent(step(&mut receiver, Input::Message { from: store(1), message: resume }));
+        let Message::Fetch(asked) = &fetch else { panic!("{fetch:?}") };
+        let transfer = asked.transfer;
+        let mut source = group.replica(1).clone();
+        let mut serve = || {
+            step(&mut source, Input::PieceFailed { transfer });
+            step(&mut source, Input::Message { from: store(3), message: fetch.clone() });
+            [0, 1].map(|number| {
+                let read = Input::PieceRead { transfer, number, items: vec![], cursor: [].into(), end: None };
+                sent(step(&mut source, read))
+            })
+        };
+        let ([first, its_next], [_, other_next]) = (serve(), serve());
+        let mut takes = |message| {
+            let effects = step(&mut receiver, Input::Message { from: store(1), message });
+            effects.iter().any(|effect| matches!(effect, Effect::Ingest { .. }))
+        };
+        takes(first) && !takes(other_next) && takes(its_next)
     });
 }
 
