@@ -19,7 +19,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 
 
 def program():
-    """The binary that KVORUM names, or the `dist` build, which is made if it is missing."""
+    """The binary that KVORUM names, or that of scripts/dist, which is made if it is missing."""
     said = os.environ.get("KVORUM")
     built = said or os.path.join(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")), "dist", "kvorum")
     if not os.access(built, os.X_OK):
@@ -27,7 +27,7 @@ def program():
             sys.exit(f"KVORUM={said} is no program")
         if not shutil.which("cargo"):
             sys.exit(f"{built} is missing, and so is cargo, to build it: name a binary with KVORUM=path")
-        subprocess.run(["cargo", "build", "--profile", "dist", "--quiet", "-p", "kvorum"], cwd=ROOT, check=True)
+        subprocess.run([os.path.join(ROOT, "scripts", "dist")], cwd=ROOT, check=True)
     return built
 
 
