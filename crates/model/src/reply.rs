@@ -66,9 +66,17 @@ impl Reply {
     }
 
     /// Bytes of the values in it.
+    #[inline]
     pub fn value_bytes(&self) -> u64 {
         match self {
             Reply::Bulk(value) => value.len() as u64,
+            _ => self.nested_bytes(),
+        }
+    }
+
+    /// The recursive part, by itself so that the items of an array cost no call each.
+    fn nested_bytes(&self) -> u64 {
+        match self {
             Reply::Array(items) | Reply::Set(items) => items.iter().map(Reply::value_bytes).sum(),
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
                 pairs.iter().map(|(first, second)| first.value_bytes() + second.value_bytes()).sum()

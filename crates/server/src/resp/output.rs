@@ -68,6 +68,11 @@ impl Output {
         }
     }
 
+    /// What the connections of its thread share.
+    pub(crate) fn local(&self) -> &Local {
+        &self.local
+    }
+
     /// The commands that are added next were executed at this time.
     pub(crate) fn executed(&mut self, at: Instant) {
         self.executed_at = Some(at);
@@ -243,22 +248,33 @@ impl Output {
     fn write_items(&mut self, all: Reply, protocol: Protocol) {
         match all {
             Reply::Array(items) | Reply::Set(items) => {
-                items.into_iter().for_each(|item| self.write(item, protocol));
+                items.into_iter().for_each(|item| self.write_item(item, protocol));
             }
             Reply::Map(pairs) => {
                 for (key, value) in pairs {
-                    self.write(key, protocol);
-                    self.write(value, protocol);
+                    self.write_item(key, protocol);
+                    self.write_item(value, protocol);
                 }
             }
             Reply::Pairs(pairs) => {
                 for (first, second) in pairs {
                     writer::begin_pair(&mut self.buffer, protocol);
-                    self.write(first, protocol);
-                    self.write(second, protocol);
+                    self.write_item(first, protocol);
+                    self.write_item(second, protocol);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// As [`Output::write`]. Most items are short strings, which need none of its cases.
+    #[inline]
+    fn write_item(&mut self, item: Reply, protocol: Protocol) {
+        match &item {
+            Reply::Bulk(value) if self.buffer.len() + value.len() < PIECE_BYTES && !self.is_muted => {
+                writer::bulk(&mut self.buffer, value);
+            }
+            _ => self.write(item, protocol),
         }
     }
 

@@ -87,7 +87,9 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
     }
 }
 
-fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+/// Appends a bulk string.
+#[inline]
+pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
     length(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
@@ -105,8 +107,16 @@ fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
 }
 
 /// Appends the header of an array or bulk.
+#[inline]
 pub(crate) fn length(out: &mut Vec<u8>, kind: u8, count: usize) {
-    prefixed(out, kind, i64::try_from(count).unwrap_or(i64::MAX));
+    let digit = |unit: usize| b'0' + (count / unit % 10) as u8;
+    // Nearly all lengths are short, and a header of known size is written without a call.
+    match count {
+        0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => prefixed(out, kind, i64::try_from(count).unwrap_or(i64::MAX)),
+    }
 }
 
 /// Appends the header of a set.
@@ -178,6 +188,15 @@ fn prefixed(out: &mut Vec<u8>, kind: u8, number: i64) {
 mod tests {
     use super::*;
     use bytes::Bytes;
+
+    #[test]
+    fn lengths_of_any_number_of_digits() {
+        for count in 0..1100 {
+            let mut out = Vec::new();
+            length(&mut out, b'$', count);
+            assert_eq!(out, format!("${count}\r\n").as_bytes());
+        }
+    }
     use kvorum_model::ErrorReply;
 
     fn both(reply: &Reply) -> (String, String) {
