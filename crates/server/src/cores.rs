@@ -12,14 +12,23 @@ pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
     Some((seconds()?, seconds()?))
 }
 
-/// The seconds of processor time that no other program has used, on the cores that this one may run on: its own, and those in which they were idle.
-pub(crate) fn free_seconds() -> Option<f64> {
-    let read = |path| std::fs::read_to_string(path).ok();
-    let (user, system) = cpu_seconds()?;
-    Some(user + system + idle_seconds(&read("/proc/stat")?, &read("/proc/self/status")?)?)
+/// Processor time up to now, on the cores that this program may run on.
+#[derive(Clone, Copy)]
+pub(crate) struct Used {
+    pub(crate) cores: usize,
+    pub(crate) own_seconds: f64,
+    pub(crate) idle_seconds: f64,
 }
 
-fn idle_seconds(stat: &str, status: &str) -> Option<f64> {
+pub(crate) fn used() -> Option<Used> {
+    let read = |path| std::fs::read_to_string(path).ok();
+    let (user, system) = cpu_seconds()?;
+    let (cores, idle_seconds) = idle_seconds(&read("/proc/stat")?, &read("/proc/self/status")?)?;
+    Some(Used { cores, own_seconds: user + system, idle_seconds })
+}
+
+/// With the number of cores.
+fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -33,8 +42,9 @@ fn idle_seconds(stat: &str, status: &str) -> Option<f64> {
         let idle = times.split_whitespace().skip(3).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
         allowed.iter().any(|range| range.contains(&core)).then(|| idle.sum::<f64>())
     });
+    let (cores, ticks) = idle.fold((0, 0.0), |(cores, sum), ticks| (cores + 1, sum + ticks));
     // Some sandboxes show nothing but zeros.
-    Some(idle.sum::<f64>() / TICKS_PER_SECOND).filter(|seconds| *seconds > 0.0)
+    (ticks > 0.0).then_some((cores, ticks / TICKS_PER_SECOND))
 }
 
 #[cfg(test)]
@@ -45,7 +55,10 @@ mod tests {
     fn only_the_cores_of_this_program_count() {
         let stat = "cpu  9 9 9 9999 9 0\ncpu0 1 2 3 100 50 7\ncpu1 1 2 3 1000 0 7\ncpu2 1 2 3 200 0 7\ncpu3 1 2 3 400 0 7\nintr 5 5 5 5 5\n";
         let idle = |list: &str| idle_seconds(stat, &format!("Name:\tkvorum\nCpus_allowed_list:\t{list}\n"));
-        assert_eq!([idle("0-3"), idle("0,2-3"), idle("1")], [Some(17.5), Some(7.5), Some(10.0)]);
+        assert_eq!(
+            [idle("0-3"), idle("0,2-3"), idle("1")],
+            [Some((4, 17.5)), Some((3, 7.5)), Some((1, 10.0))]
+        );
         assert_eq!([idle("7"), idle("x"), idle_seconds(stat, "")], [None; 3]);
     }
 }

@@ -2,7 +2,7 @@
 //! connections.
 
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 /// Size of an input buffer in the pool.
@@ -18,6 +18,9 @@ const KEPT_BUFFERS_MAX: usize = 64;
 /// this thread uses it, and those of its connections that have moved to another, so the locks are seldom contended.
 #[derive(Default)]
 pub(crate) struct Local {
+    /// Commands of the Redis protocol, and those of them that were answered as plain reads of a string.
+    pub(crate) commands: AtomicU64,
+    pub(crate) string_reads: AtomicU64,
     busy: AtomicUsize,
     quiet: Notify,
     /// Set while something waits for the next connection that becomes active.

@@ -1,7 +1,7 @@
 //! The network threads, and how many of them are active. Work that one thread can do costs much more on two: batches are half as large, and the threads
 //! wait for each other's latches and wake each other. So connections of the Redis protocol gather on as few threads as the load needs.
 
-use crate::cores;
+use crate::cores::{self, Used};
 use crate::local::Local;
 use crate::time;
 use parking_lot::Mutex;
@@ -22,6 +22,13 @@ const BUSY_MIN: f64 = 0.5;
 /// Of a thread beyond half of all: the share of a core that must be free for it to become active, and to stay so.
 const FREE_TO_BEGIN: f64 = 0.85;
 const FREE_TO_STAY: f64 = 0.5;
+
+/// The same where nearly all commands read a string, of the cores that the node would get beside programs whose work grows with its own, as that of
+/// clients does. Such reads take no latch and wait for no sync, so they gain by a thread that has only a part of a core.
+const FAIR_TO_BEGIN: f64 = 0.3;
+const FAIR_TO_STAY: f64 = 0.2;
+/// What is "nearly all".
+const STRING_READS_MIN: f64 = 0.97;
 
 /// A network thread.
 pub(crate) struct Thread {
@@ -50,15 +57,46 @@ struct Watch {
 struct Look {
     at: Instant,
     busy: Duration,
-    free_seconds: Option<f64>,
+    commands: u64,
+    string_reads: u64,
+    used: Option<Used>,
 }
 
 /// What was seen between two looks, in threads and cores.
 #[derive(Clone, Copy)]
 struct Load {
     busy: f64,
-    /// Cores that other programs left; `None`: that is not known.
-    free: Option<f64>,
+    /// `None`: that is not known.
+    cores: Option<Cores>,
+    /// Whether nearly all commands read a string.
+    only_reads: bool,
+}
+
+/// How the cores were used.
+#[derive(Clone, Copy)]
+struct Cores {
+    all: f64,
+    own: f64,
+    idle: f64,
+}
+
+impl Cores {
+    fn between(before: Used, now: Used, interval: Duration) -> Cores {
+        let of = |before: f64, now: f64| (now - before) / interval.as_secs_f64();
+        let (own, idle) =
+            (of(before.own_seconds, now.own_seconds), of(before.idle_seconds, now.idle_seconds));
+        Cores { all: now.cores as f64, own, idle }
+    }
+
+    /// Those that other programs left.
+    fn free(self) -> f64 {
+        self.own + self.idle
+    }
+
+    /// The node's part of all, if none were idle and all programs grew alike.
+    fn fair(self) -> f64 {
+        self.all * self.own / (self.all - self.idle).max(self.own).max(f64::MIN_POSITIVE)
+    }
 }
 
 impl Threads {
@@ -69,7 +107,13 @@ impl Threads {
         if follow_load && all.len() > 1 {
             self.active.store(all.len().div_ceil(2), Relaxed);
             let begun = time::now();
-            let last = Mutex::new(Look { at: begun, busy: Duration::ZERO, free_seconds: None });
+            let last = Mutex::new(Look {
+                at: begun,
+                busy: Duration::ZERO,
+                commands: 0,
+                string_reads: 0,
+                used: None,
+            });
             self.watch.get_or_init(|| Watch { begun, due_ms: AtomicU64::new(0), last });
         } else {
             self.active.store(all.len(), Relaxed);
@@ -106,16 +150,22 @@ impl Threads {
         watch.due_ms.store((at + LOOK_EVERY - watch.begun).as_millis() as u64, Relaxed);
         let busy: Duration =
             all.iter().map(|thread| thread.runtime.metrics().worker_total_busy_duration(0)).sum();
-        let mut load = Load { busy: busy.saturating_sub(last.busy).div_duration_f64(interval), free: None };
+        let count =
+            |of: fn(&Local) -> &AtomicU64| all.iter().map(|thread| of(&thread.local).load(Relaxed)).sum();
+        let (commands, string_reads): (u64, u64) =
+            (count(|local| &local.commands), count(|local| &local.string_reads));
+        let mut load = Load {
+            busy: busy.saturating_sub(last.busy).div_duration_f64(interval),
+            cores: None,
+            only_reads: (string_reads - last.string_reads) as f64
+                > (commands - last.commands) as f64 * STRING_READS_MIN,
+        };
         // The system is asked only where its answer matters, and needs two looks for one.
         let half = all.len().div_ceil(2);
-        let free_seconds = (wanted(active, all.len(), load) > half).then(cores::free_seconds).flatten();
-        load.free = free_seconds.map(|now| match last.free_seconds {
-            Some(before) => (now - before) / interval.as_secs_f64(),
-            None => 0.0,
-        });
+        let used = (wanted(active, all.len(), load) > half).then(cores::used).flatten();
+        load.cores = used.map(|now| Cores::between(last.used.unwrap_or(now), now, interval));
         self.active.store(wanted(active, all.len(), load), Relaxed);
-        *last = Look { at, busy, free_seconds };
+        *last = Look { at, busy, commands, string_reads, used };
     }
 
     #[cfg(test)]
@@ -126,15 +176,19 @@ impl Threads {
 
 /// How many of `all` threads are to be active. Up to half of them follow the load alone. More need cores that other programs leave: a thread that waits
 /// for a core holds its latches meanwhile.
-fn wanted(active: usize, all: usize, Load { busy, free }: Load) -> usize {
+fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> usize {
     let needed = match active as f64 {
         count if busy > count * BUSY_MAX => (active * 2).min(all),
         count if busy < (count - 1.0) * BUSY_MIN => active - 1,
         _ => active,
     };
     let fits = |count: &usize| {
-        let share = if *count > active { FREE_TO_BEGIN } else { FREE_TO_STAY };
-        *count <= all.div_ceil(2) || free.is_none_or(|free| free >= (count - 1) as f64 + share)
+        let (free, fair) =
+            if *count > active { (FREE_TO_BEGIN, FAIR_TO_BEGIN) } else { (FREE_TO_STAY, FAIR_TO_STAY) };
+        let others = (count - 1) as f64;
+        let has_core =
+            |cores: Cores| cores.free() >= others + free || (only_reads && cores.fair() >= others + fair);
+        *count <= all.div_ceil(2) || cores.is_none_or(has_core)
     };
     (1..=needed).rev().find(fits).unwrap_or(1)
 }

@@ -166,6 +166,7 @@ impl Pipeline {
         }
         self.execute(&mut pending, wire).await?;
         counters::add(&self.session.shared.counters.commands, batch.len());
+        counters::add(&self.output.local().commands, batch.len());
         self.session.client.add_commands(batch.len());
         Ok(())
     }

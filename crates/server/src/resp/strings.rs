@@ -2,7 +2,7 @@
 
 use super::pipeline::Pipeline;
 use super::writer::string_form;
-use crate::time;
+use crate::{counters, time};
 use kvorum_node::{Request, Waited};
 
 impl Pipeline {
@@ -25,6 +25,7 @@ impl Pipeline {
         if answered > 0 {
             let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
             output.executed(begun + took);
+            counters::add(&output.local().string_reads, answered);
             session.shared.tally.strings(executed, found, took);
             let slow = session.note_latency(executed, took, Waited::default());
             output.note_slow(slow);

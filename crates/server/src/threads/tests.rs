@@ -7,7 +7,10 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 #[test]
 fn threads_follow_the_load_and_the_free_cores() {
-    let after = |active, all, busy, free| wanted(active, all, Load { busy, free });
+    let after = |active, all: usize, busy, free: Option<f64>| {
+        let cores = free.map(|free| Cores { all: all as f64, own: free, idle: 0.0 });
+        wanted(active, all, Load { busy, cores, only_reads: false })
+    };
     assert_eq!([0.0, 0.6, 0.8].map(|busy| after(1, 8, busy, None)), [1, 1, 2]);
     assert_eq!([1.4, 1.6, 2.9].map(|busy| after(4, 8, busy, None)), [3, 4, 8]);
     assert_eq!(after(6, 8, 6.0, None), 8, "no more than there are");
@@ -16,6 +19,20 @@ fn threads_follow_the_load_and_the_free_cores() {
     // A client on the same two cores.
     assert_eq!([1.1, 1.6, 1.9].map(|free| after(1, 2, 1.0, Some(free))), [1, 1, 2]);
     assert_eq!([1.1, 1.6, 1.9].map(|free| after(2, 2, 2.0, Some(free))), [1, 2, 2]);
+}
+
+/// Reads that missed the caches stayed on one thread beside a client that took a third of a core, at 0.6 of the rate of two.
+#[test]
+fn reads_get_a_thread_whose_core_a_light_client_shares() {
+    let after = |active: usize, own: f64, client: f64, only_reads| {
+        let cores = Some(Cores { all: 2.0, own, idle: 2.0 - own - client });
+        wanted(active, 2, Load { busy: active as f64, cores, only_reads })
+    };
+    assert_eq!([0.3, 0.5, 0.9].map(|client| after(1, 1.0, client, true)), [2, 2, 1]);
+    assert_eq!([0.3, 0.5, 0.9].map(|client| after(1, 1.0, client, false)), [1, 1, 1]);
+    assert_eq!([0.5, 0.7, 0.95].map(|client| after(2, 2.0 - client, client, true)), [2, 2, 1]);
+    let unknown = Some(Cores { all: 2.0, own: 0.0, idle: 0.0 });
+    assert_eq!(wanted(1, 2, Load { busy: 1.0, cores: unknown, only_reads: true }), 1, "at the first look");
 }
 
 #[test]
@@ -79,6 +96,11 @@ fn a_connection_keeps_its_session_on_its_way_to_another_thread_and_back_and_can_
     (0..120).for_each(|_| assert_eq!(call(&mut client, ""), "+OK"));
     let mut other = connect();
     assert_eq!((call(&mut other, "EXISTS k"), call(&mut client, "EXISTS k")), (":0".into(), ":1".into()));
+    // A new node expects long values, and answers its first reads in the usual way.
+    (0..100).for_each(|_| assert_eq!(call(&mut other, "GET k"), "$-1"));
+    let home = &shared.threads.all.get().unwrap()[1].local;
+    assert!((50..=100).contains(&home.string_reads.load(Relaxed)));
+    assert_eq!(home.commands.load(Relaxed), 226);
     assert_eq!(call(&mut other, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
     assert_eq!(client.read_line(&mut String::new()).unwrap(), 0);
     drop(senders);
