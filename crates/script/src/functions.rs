@@ -97,7 +97,7 @@ pub(crate) fn load(sandbox: &Sandbox, library: &FunctionLibrary) -> Result<Vec<R
     })?;
     let meter = &sandbox.meter;
     meter.registered.replace(Some(Vec::new()));
-    meter.start(LOAD_INSTRUCTIONS_MAX, 0, None);
+    meter.start(LOAD_INSTRUCTIONS_MAX, 0, true);
     let outcome = sandbox.run.call::<(bool, Value)>(&chunk);
     let text = match outcome {
         Ok((true, _)) => None,

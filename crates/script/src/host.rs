@@ -1,6 +1,22 @@
 //! The environment of a script: it executes commands and decides when the script must end.
 
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
+use scoped_tls_hkt::scoped_thread_local;
+
+scoped_thread_local!(
+    /// The host of the script that this thread runs. Lua's functions outlive it: to make them anew for each run took as long as a short script.
+    static mut HOST: for<'h> &'h mut dyn Host
+);
+
+/// Runs a script whose functions reach this host.
+pub(crate) fn lend<T>(host: &mut dyn Host, run: impl FnOnce() -> T) -> T {
+    HOST.set(host, run)
+}
+
+/// Asks the host of the running script; `None` while a library loads, which has none.
+pub(crate) fn with_host<T>(ask: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
+    HOST.is_set().then(|| HOST.with(|host| ask(host)))
+}
 
 /// The environment of a running script.
 pub trait Host {

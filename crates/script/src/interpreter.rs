@@ -1,7 +1,7 @@
 //! Runs scripts on a reusable Lua state.
 
 use crate::functions::{self, FunctionLibrary};
-use crate::host::{Call, Ended, Host};
+use crate::host::{Call, Ended, Host, lend};
 use crate::library::base::compile_script;
 use crate::number::{LUA_DIGITS, general};
 use crate::raise::{is_out_of_memory, thrown, type_name};
@@ -10,9 +10,8 @@ use crate::registered::{FunctionInfo, Registered};
 use crate::reply::Converter;
 use crate::sandbox::Sandbox;
 use crate::script::{Script, ScriptFlags};
-use crate::surroundings::Surroundings;
 use kvorum_model::{ErrorReply, Reply};
-use mlua::{Function, Value};
+use mlua::{Function, Lua, Value};
 use std::rc::Rc;
 
 /// Estimated overhead of a key or argument in bytes.
@@ -109,12 +108,12 @@ impl Interpreter {
         }
         let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory())) };
         let (lua, meter) = (&sandbox.lua, &sandbox.meter);
-        let surroundings = Surroundings::new(host, meter, call.read_only || job.flags.no_writes);
+        meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
         let words = call.keys.iter().chain(call.args);
         let argument_bytes = words.map(|word| word.len() + ARGUMENT_BYTES).sum();
-        let result = lua.scope(|scope| {
+        let result = lend(host, || {
             let [keys, arguments] = meter.measured(lua, argument_bytes, || {
-                let [keys, arguments] = surroundings.enter(scope, sandbox, call)?;
+                let [keys, arguments] = [list(lua, call.keys)?, list(lua, call.args)?];
                 // Functions get keys and arguments as parameters, scripts as globals.
                 let (globals, passed) = if job.is_library {
                     ([Value::Nil, Value::Nil], [keys, arguments])
@@ -195,6 +194,15 @@ impl Interpreter {
             self.sandbox = None;
         }
     }
+}
+
+/// The table of a script's keys or arguments.
+fn list(lua: &Lua, words: &[&[u8]]) -> mlua::Result<Value> {
+    let table = lua.create_table_with_capacity(words.len(), 0)?;
+    for (place, word) in words.iter().enumerate() {
+        table.raw_set(place + 1, lua.create_string(word)?)?;
+    }
+    Ok(Value::Table(table))
 }
 
 fn no_memory() -> ErrorReply {

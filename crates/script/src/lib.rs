@@ -20,7 +20,6 @@ mod registered;
 mod reply;
 mod sandbox;
 mod script;
-mod surroundings;
 
 pub use cache::Scripts;
 pub use functions::FunctionLibrary;

@@ -1,10 +1,10 @@
 //! Counts the resources that the running script uses, and stores why it must end.
 
-use crate::host::Ended;
+use crate::host::{Ended, with_host};
 use crate::library::json_config;
 use crate::raise::{Raised, out_of_memory};
 use crate::registered::Registered;
-use mlua::{Function, Lua, MultiValue, Value};
+use mlua::{Lua, Value};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -27,8 +27,8 @@ pub(crate) struct Meter {
     max: Cell<u64>,
     ask_at: Cell<u64>,
     ended: RefCell<Option<Ended>>,
-    /// Calls the host, while a script runs.
-    asks: RefCell<Option<Function>>,
+    /// Whether write commands are refused.
+    pub(crate) is_read_only: Cell<bool>,
     /// Memory in use after the last collection under memory pressure.
     collected: Cell<usize>,
     /// The position of the thread's stack when the script began.
@@ -56,7 +56,7 @@ impl Meter {
             max: Cell::new(u64::MAX),
             ask_at: Cell::new(u64::MAX),
             ended: RefCell::new(None),
-            asks: RefCell::new(None),
+            is_read_only: Cell::new(true),
             collected: Cell::new(0),
             stack_start: Cell::new(here()),
             bytes_max,
@@ -70,12 +70,12 @@ impl Meter {
     }
 
     /// Starts a script with a limit for its instructions.
-    pub(crate) fn start(&self, instructions_max: u64, seed: u64, asks: Option<Function>) {
+    pub(crate) fn start(&self, instructions_max: u64, seed: u64, is_read_only: bool) {
         self.used.set(0);
         self.max.set(instructions_max);
         self.ask_at.set(ASK_STEPS);
         self.ended.replace(None);
-        self.asks.replace(asks);
+        self.is_read_only.set(is_read_only);
         self.collected.set(0);
         self.stack_start.set(here());
         self.protocol.set(2);
@@ -88,7 +88,6 @@ impl Meter {
     pub(crate) fn finish(&self) -> Option<Ended> {
         self.max.set(u64::MAX);
         self.ask_at.set(u64::MAX);
-        self.asks.replace(None);
         self.carried.replace(None);
         self.ended.replace(None)
     }
@@ -114,11 +113,9 @@ impl Meter {
         }
         if used >= self.ask_at.get() {
             self.ask_at.set(used.saturating_add(ASK_STEPS));
-            let asks = self.asks.borrow().clone();
-            if let Some(asks) = asks {
-                asks.call::<()>(())?;
+            if let Some(ended) = with_host(|host| host.interrupted()).flatten() {
+                return Err(self.end(ended));
             }
-            self.check()?;
         }
         Ok(())
     }
@@ -140,14 +137,6 @@ impl Meter {
         let result = run();
         lua.set_memory_limit(self.bytes_max)?;
         result
-    }
-
-    /// Forwards a request of the script to the host.
-    pub(crate) fn question(&self, what: i64, arguments: &MultiValue) -> mlua::Result<Value> {
-        let asks = self.asks.borrow().clone();
-        let Some(asks) = asks else { return Ok(Value::Nil) };
-        let all = std::iter::once(Value::Integer(what)).chain(arguments.iter().cloned());
-        asks.call(all.collect::<MultiValue>())
     }
 
     /// Collects garbage early when memory runs short: Lua 5.1 fails at the limit without a

@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 pub(crate) mod bit;
+pub(crate) mod calls;
 pub(crate) mod json;
 pub(crate) mod json_config;
 mod json_reader;

@@ -1,6 +1,6 @@
-//! The table `redis`, except for `call` and `pcall`: see [`crate::surroundings`].
+//! The table `redis`, with the functions that need no host.
 
-use crate::library::Library;
+use crate::library::{Library, calls};
 use crate::raise::{Arguments, Raised};
 use crate::reply::error_text;
 use crate::script::sha1_hex;
@@ -22,10 +22,6 @@ const CONSTANTS: [(&str, u32); 9] = [
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
 ];
-
-/// Questions to the host: see [`crate::meter::Meter::question`].
-pub(crate) const LOG: i64 = 1;
-pub(crate) const ALLOWS: i64 = 2;
 
 /// An error that `redis.…` functions raise: a table, whose text has a code.
 pub(crate) fn raised(text: &str) -> mlua::Error {
@@ -78,8 +74,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         }
         Ok(())
     })?;
-    library.function("log", |arguments, meter| meter.question(LOG, &arguments.values).map(|_| ()))?;
-    library.function("acl_check_cmd", |arguments, meter| meter.question(ALLOWS, &arguments.values))?;
+    calls::open(library)?;
     // Effects are always replicated, and to all: there is nothing to choose.
     library.function("set_repl", |arguments, _| {
         if arguments.len() != 1 {

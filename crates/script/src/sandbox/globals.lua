@@ -141,14 +141,25 @@ function behind.xpcall(called, handler)
   end)))
 end
 
+-- As `once(rust.failed)`, for every run, so that a run leaves no garbage.
+local has_failed = false
+local function failed(raised)
+  if has_failed then
+    return "error in error handling"
+  end
+  has_failed = true
+  return rust.failed(raised)
+end
+
 local function run(script, keys, arguments)
+  has_failed = false
   if keys then
     local called = script
     script = function()
       return called(keys, arguments)
     end
   end
-  return lua.xpcall(script, once(rust.failed))
+  return lua.xpcall(script, failed)
 end
 
 local function resumed(fine, ...)

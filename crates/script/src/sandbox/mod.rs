@@ -39,8 +39,6 @@ pub(crate) struct Sandbox {
     pub(crate) meter: Rc<Meter>,
     /// The real table of globals, which scripts can't change.
     pub(crate) globals: Table,
-    /// The real table `redis`.
-    pub(crate) redis: Table,
     /// Runs a compiled script: true and its value, or false and what it has raised.
     pub(crate) run: Function,
     /// Makes the globals of a library of functions, and the function that opens the others to it once it has loaded.
@@ -93,7 +91,7 @@ impl Sandbox {
         })?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
-        Ok(Sandbox { lua, meter, globals, redis, run, library_globals, views, _names: names })
+        Ok(Sandbox { lua, meter, globals, run, library_globals, views, _names: names })
     }
 
     /// Empties what scripts see in place of the real tables: nothing of a script may reach the next one.

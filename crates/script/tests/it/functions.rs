@@ -87,3 +87,19 @@ fn libraries_that_do_not_load_say_why() {
         assert_eq!(load(&mut bench, text), error, "{text}");
     }
 }
+
+// `redis.call` was made anew for each run: one that a library had kept failed in the next.
+#[test]
+fn a_kept_function_of_redis_calls_by_the_rules_of_the_present_run() {
+    let mut bench = Bench::new();
+    let text = "#!lua name=keeps\n
+        local kept
+        local function set() kept = kept or redis.call return kept('set', 'k', 'v') end
+        redis.register_function('writes', set)
+        redis.register_function{function_name = 'reads', callback = set, flags = {'no-writes'}}";
+    let first = call(&mut bench, text, "writes", &CALL);
+    assert_eq!(call(&mut bench, text, "writes", &CALL), first);
+    let refused = call(&mut bench, text, "reads", &CALL);
+    assert!(refused.starts_with("-ERR Write commands are not allowed"), "{refused}");
+    assert_eq!(bench.store.calls, 2);
+}
