@@ -22,6 +22,8 @@ struct Sought<'t, 'k> {
     keeps: Option<(&'t Rows, RowKey<'k>, u64)>,
     /// Only memtables are asked.
     in_memtables: bool,
+    /// Whether it counts as a reason to warm the store. What a writer asks for is about to change.
+    warms: bool,
 }
 
 impl Tree {
@@ -37,15 +39,18 @@ impl Tree {
     fn sought_by_writer<'k>(&self, key: &'k [u8]) -> Sought<'_, 'k> {
         let hash = key_hash(key);
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
-        Sought { key, hash, keeps: None, in_memtables: true }
+        Sought { key, hash, keeps: None, in_memtables: true, warms: false }
     }
 
     /// The newest state, for a caller that writes the key next.
     pub(super) fn get_by_writer(&self, key: &[u8]) -> Result<Cached> {
         let (sought, view) = (self.sought_by_writer(key), View::newest());
-        match self.get_from_sources(&sought, &view, Access::Cached)? {
-            Cached::WouldRead => self.get_by(key, &view, Access::Cached),
-            found => Ok(found),
+        if let found @ Cached::Ready(_) = self.get_from_sources(&sought, &view, Access::Cached)? {
+            return Ok(found);
+        }
+        match self.look_in_rows(key, &view, Rows::get) {
+            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, value)| found(&head, value.into())))),
+            Err(sought) => self.get_from_sources(&Sought { warms: false, ..sought }, &view, Access::Cached),
         }
     }
 
@@ -150,9 +155,9 @@ impl Tree {
                 Ok(answer)
             }
             Some((rows, row, Known::Unknown(Some(stamp)))) => {
-                Err(Sought { key, hash, keeps: Some((rows, row, stamp)), in_memtables: false })
+                Err(Sought { key, hash, keeps: Some((rows, row, stamp)), in_memtables: false, warms: true })
             }
-            _ => Err(Sought { key, hash, keeps: None, in_memtables: false }),
+            _ => Err(Sought { key, hash, keeps: None, in_memtables: false, warms: true }),
         }
     }
 
@@ -197,6 +202,7 @@ impl Tree {
             && answer.as_ref().is_none_or(|(head, _)| head.kind == Kind::Value)
             && rows.keep(key, *stamp, answer.as_ref().map(|(head, value)| (*head, &**value)))
             && answer.is_some()
+            && sought.warms
         {
             self.shared.note_cold_read(in_memory != Some(Step::Done));
         }

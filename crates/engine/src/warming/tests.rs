@@ -149,3 +149,21 @@ fn versions_that_writers_look_up_are_no_reason_to_warm() {
     (1..KEYS).for_each(|key| assert_eq!(version(&tree, key), Some(1)));
     assert!(lookups(&store) - before > u64::from(KEYS) / 2);
 }
+
+// A queue that was drained had the whole store read ahead, again and again: each pop counted as a read that no row had answered.
+#[test]
+fn what_writers_ask_for_is_no_reason_to_read_ahead() {
+    let (_dir, store, tree) = store(16 << 20);
+    put(&store, &tree, 0..KEYS, 1);
+    store.flush().unwrap();
+    // A scan brings the blocks into the cache, and keeps no rows.
+    let mut scan = tree.scan(.., &View::newest(), crate::Direction::Forward, ScanLimit::NONE).unwrap();
+    scan.visit(u64::MAX, &mut |_, _| ControlFlow::Continue(())).unwrap();
+    for key in 0..KEYS / 2 {
+        assert!(matches!(tree.get_to_write(&key.to_be_bytes()), Ok(crate::Cached::Ready(Some(_)))));
+    }
+    work(&store);
+    let before = lookups(&store);
+    (KEYS / 2..KEYS).for_each(|key| assert_eq!(version(&tree, key), Some(1)));
+    assert!(lookups(&store) - before >= u64::from(KEYS / 2));
+}
