@@ -1,16 +1,17 @@
 //! What a flush writes: memtables are judged like the inputs of a compaction, so that what no view
 //! can see never reaches a table.
 
-use super::context::{CompactionContext, purges_for};
+use super::context::{CompactionContext, memory_of, purges_for};
 use super::garbage::spans;
 use super::output::{Outputs, Written};
 use super::rules::Rules;
 use crate::error::Result;
+use crate::iter::{Bounds, Cursor, MemoryCursor, Merge};
 use crate::memtable::Memtable;
-use crate::sst::{ALL_SPACES, TableOptions};
+use crate::sst::{ALL_SPACES, Access, Head, TableOptions};
 use crate::store::Shared;
-use crate::tree::{TreeState, merge_memtables};
-use crate::types::Sequence;
+use crate::tree::TreeState;
+use crate::types::{Sequence, Space};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -35,9 +36,49 @@ impl Shared {
         let options = TableOptions { purged_upto: rules.purged_upto, ..self.table_options(0) };
         let mut outputs = Outputs::new(&self.files, &new_id, options, apart, u64::MAX, upto);
         for space in ALL_SPACES {
-            let merge = merge_memtables(memtables, space)?;
+            let merge = merged(memtables, space, &rules)?;
             self.judge(tree, &rules, space, merge, &mut outputs, &mut |_, _| Ok(()))?;
         }
         outputs.finish()
+    }
+}
+
+/// The entries of a space, without most of those that the judgement would drop because a later write hides them.
+fn merged(memtables: &[Arc<dyn Memtable>], space: Space, rules: &Rules) -> Result<Merge> {
+    let may_be_retracted = rules.memory.has_retracts || memory_of(memtables.iter()).has_retracts;
+    let hides =
+        |head: &Head| !may_be_retracted && rules.shadows(head.version) && rules.stripe(head.sequence) == 0;
+    let cursor = |memtable: &Arc<dyn Memtable>| {
+        let memtable = Arc::clone(memtable);
+        Ok(Box::new(match space {
+            Space::Data => MemoryCursor::survivors(memtable, &hides),
+            _ => MemoryCursor::new(memtable, space, &Bounds::all(), false, Access::Wait)?,
+        }) as Box<dyn Cursor>)
+    };
+    Ok(Merge::new(memtables.iter().map(cursor).collect::<Result<_>>()?, space, false))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
+
+    #[test]
+    fn a_flush_keeps_what_a_snapshot_sees_of_a_key_that_was_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings { background_threads: false, ..Settings::default() };
+        let store = Store::open(dir.path().join("store"), settings, Parts::real()).unwrap();
+        let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
+        let put = |version| {
+            let mut batch = Batch::new();
+            batch.put(&tree, b"k", version, b"v", Attributes::default());
+            store.write(&batch, Durability::Buffered).unwrap().wait().unwrap();
+        };
+        (1..=3).for_each(put);
+        let snapshot = store.snapshot();
+        (4..=6).for_each(put);
+        store.flush().unwrap();
+        let version = |view: &View<'_>| tree.get(b"k", view).unwrap().map(|found| found.version);
+        assert_eq!(version(&View { snapshot: Some(&snapshot), ..View::newest() }), Some(3));
+        assert_eq!(version(&View::newest()), Some(6));
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct Stream<'r> {
     garbage_below: Version,
     /// For each view, and at the end the newest state, whether it sees an entry of the key that hides all lower ones.
     covered: Vec<bool>,
+    /// The same once the current pair is decided.
+    covered_next: Vec<bool>,
     /// Entries of the current key and version that differ for some view, the newest first, each with its stripe's first view.
     pair: Vec<(usize, InternalEntry)>,
     clears: Vec<InternalEntry>,
@@ -65,6 +67,7 @@ impl<'r> Stream<'r> {
             key: None,
             garbage_below: 0,
             covered: vec![false; rules.views.len() + 1],
+            covered_next: Vec::new(),
             pair: Vec::new(),
             clears: Vec::new(),
             dropped: Dropped::default(),
@@ -134,12 +137,12 @@ impl<'r> Stream<'r> {
         let before = self.pair.len();
         self.note_expired(version);
         if self.space == Space::Data {
-            let seen = self.cover(version);
+            self.cover(version);
             self.drop_covered();
             self.drop_markers();
             self.drop_tombstone(version);
             self.drop_purge_marker(version);
-            self.covered = seen;
+            std::mem::swap(&mut self.covered, &mut self.covered_next);
         } else {
             self.drop_markers();
         }
@@ -163,9 +166,10 @@ impl<'r> Stream<'r> {
         self.is_newest &= self.pair.iter().all(|(_, entry)| entry.kind == Kind::Retract);
     }
 
-    /// What each view sees, once it sees this pair too.
-    fn cover(&self, version: Version) -> Vec<bool> {
-        let mut covered = self.covered.clone();
+    /// Notes what each view sees, once it sees this pair too.
+    fn cover(&mut self, version: Version) {
+        let covered = &mut self.covered_next;
+        covered.clone_from(&self.covered);
         if self.rules.shadows(version) && !self.at.newer_may_retract() {
             let mut end = covered.len();
             for (stripe, entry) in &self.pair {
@@ -175,7 +179,6 @@ impl<'r> Stream<'r> {
                 end = *stripe;
             }
         }
-        covered
     }
 
     /// Drops what a higher version hides from every view. Markers stay: another rule is theirs.

@@ -3,7 +3,7 @@
 use super::Cursor;
 use super::visible::Bounds;
 use crate::error::{Error, Result};
-use crate::memtable::{Each, Memtable, MemtableEntry, Stretch};
+use crate::memtable::{Each, Hides, Memtable, MemtableEntry, Stretch};
 use crate::sst::{Access, Head};
 use crate::types::Space;
 use bytes::Bytes;
@@ -45,6 +45,13 @@ impl MemoryCursor {
             (Ahead::Side { space, backward, portion }, first)
         };
         Ok(MemoryCursor { memtable, ahead, current })
+    }
+
+    /// A cursor over the [survivors](Memtable::survivors) of a sealed memtable.
+    pub(crate) fn survivors(memtable: Arc<dyn Memtable>, hides: Hides<'_>) -> MemoryCursor {
+        let mut stretch = memtable.survivors(hides);
+        let current = memtable.next(&mut stretch);
+        MemoryCursor { memtable, ahead: Ahead::Data(stretch), current }
     }
 }
 

@@ -5,7 +5,8 @@ use super::entries::{Entries, Entry};
 use super::first_bytes::FirstBytes;
 use super::index::{Index, Slot};
 use super::order::Order;
-use super::{Each, Keys, Memtable, MemtableEntry, Stretch, Summary, Visit};
+use super::survivors::survivors;
+use super::{Each, Hides, Keys, Memtable, MemtableEntry, Stretch, Summary, Visit};
 use crate::error::Result;
 use crate::options::KeySections;
 use crate::sst::{Access, Head};
@@ -200,6 +201,10 @@ impl Memtable for Hashed {
 
     fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<Stretch> {
         Stretch::new((&self.entries, &self.order), keys, backward, access)
+    }
+
+    fn survivors(&self, hides: Hides<'_>) -> Stretch {
+        Stretch::of(survivors(&self.entries, self.order.rule, hides))
     }
 
     fn next(&self, stretch: &mut Stretch) -> Option<MemtableEntry> {

@@ -10,12 +10,14 @@ mod piece;
 mod pieces;
 mod sort;
 mod stretch;
+mod survivors;
 mod unplaced;
 
 pub(crate) use entries::MemtableEntry;
 pub(crate) use hashed::Hashed;
 pub(crate) use order::Keys;
 pub(crate) use stretch::Stretch;
+pub(crate) use survivors::Hides;
 
 use crate::error::Result;
 use crate::sst::{Access, Head};
@@ -51,6 +53,9 @@ pub(crate) trait Memtable: Send + Sync {
     /// The entries of the data space that have these keys now, in internal order or backwards: [`Memtable::next`] takes them one by one. Entries that
     /// came since the last scan are brought into order first: with [`Access::Cached`] only if that takes little time, and `None` otherwise.
     fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<Stretch>;
+
+    /// All entries of the data space in internal order, but for most of those that another one hides. For a memtable that is sealed.
+    fn survivors(&self, hides: Hides<'_>) -> Stretch;
 
     /// The next entry of a stretch of this memtable.
     fn next(&self, stretch: &mut Stretch) -> Option<MemtableEntry>;

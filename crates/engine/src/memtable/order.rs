@@ -31,7 +31,7 @@ pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);
 
 #[derive(Default)]
 pub(super) struct Order {
-    rule: Option<KeySections>,
+    pub(super) rule: Option<KeySections>,
     pieces: RwLock<Pieces>,
     unplaced: Mutex<Unplaced>,
     /// Entries below are in their places, of all sections.
@@ -72,7 +72,7 @@ impl Order {
         if is_brief && self.unplaced.lock().exceeds(&sections, BRIEF_ENTRIES) {
             return None;
         }
-        // Sections that are scanned all the time have few entries. These come first, so that their scans need not wait while a flush sorts the rest.
+        // Sections that are scanned all the time have few entries. These come first, so that their scans need not wait while a long scan sorts the rest.
         let rounds: &[usize] = if is_brief { &[usize::MAX] } else { &[BRIEF_ENTRIES, usize::MAX] };
         for &most in rounds {
             let taken = self.unplaced.lock().of(&sections, most);
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(*order.growing.lock(), 1);
         assert_eq!(order.cover(&entries, &keys(b"eB", b"eD"), Access::Cached), None, "they are too many");
         {
-            let _flush = order.growing.lock();
+            let _long_scan = order.growing.lock();
             assert!(order.cover(&entries, &keys(b"eB", b"eB9"), Access::Cached).is_some());
         }
         order.cover(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);

@@ -11,6 +11,8 @@ use std::ops::Bound;
 /// Most scans need a few entries. Those that go on take more at once.
 const FIRST_PORTION_ENTRIES: usize = 16;
 const PORTION_ENTRIES_MAX: usize = 512;
+/// So many are loaded at once, and stay in the nearest cache until they are taken.
+const LISTED_PORTION_ENTRIES: usize = 64;
 
 /// Entries that are still to come.
 pub(crate) struct Stretch {
@@ -24,7 +26,10 @@ pub(crate) struct Stretch {
     /// Behind the last one taken, while there were so many changes of the order.
     place: Option<(Place, u64)>,
     last: Option<u32>,
+    /// Whether the order has no more for it.
     is_over: bool,
+    /// Entries that were sorted apart from the order, the next one last.
+    listed: Vec<u32>,
 }
 
 impl Stretch {
@@ -46,7 +51,24 @@ impl Stretch {
             place: None,
             last: None,
             is_over: false,
+            listed: Vec::new(),
         })
+    }
+
+    /// These entries, one after the other.
+    pub(super) fn of(mut listed: Vec<u32>) -> Stretch {
+        listed.reverse();
+        Stretch {
+            keys: (Bound::Unbounded, Bound::Unbounded),
+            backward: false,
+            end: 0,
+            portion: Vec::new(),
+            portion_entries: 0,
+            place: None,
+            last: None,
+            is_over: true,
+            listed,
+        }
     }
 
     /// Takes the next one.
@@ -54,6 +76,11 @@ impl Stretch {
     pub(super) fn next(&mut self, entries: &Entries, order: &Order) -> Option<u32> {
         while self.portion.is_empty() && !self.is_over {
             self.take_portion(entries, order);
+        }
+        if self.portion.is_empty() && !self.listed.is_empty() {
+            let from = self.listed.len().saturating_sub(LISTED_PORTION_ENTRIES);
+            self.portion.extend(self.listed.drain(from..));
+            entries.load_early(self.portion.iter().copied());
         }
         self.portion.pop()
     }

@@ -12,7 +12,7 @@ mod state;
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
 pub(crate) use ingest::{link, new_folder};
-pub(crate) use state::{Sources, TreeState, clear_payload, merge_memtables};
+pub(crate) use state::{Sources, TreeState, clear_payload};
 
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, Merge, Range, ScanLimit};

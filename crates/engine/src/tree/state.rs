@@ -4,7 +4,7 @@ use super::misses::Misses;
 use crate::blob::BlobSet;
 use crate::cache::Era;
 use crate::error::{Error, Result};
-use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, Merge, TableCursor};
+use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
 use crate::memtable::{Hashed, Memtable, Summary};
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
@@ -270,13 +270,4 @@ fn read_clears(levels: &Levels) -> Result<Option<Arc<Clears>>> {
         .iter()
         .fold(Clears::default(), |clears, (head, payload)| with_operation(&clears, head, payload));
     Ok(Some(Arc::new(clears)))
-}
-
-/// All entries of a space of some memtables, merged.
-pub(crate) fn merge_memtables(memtables: &[Arc<dyn Memtable>], space: Space) -> Result<Merge> {
-    let cursor = |m: &Arc<dyn Memtable>| {
-        let cursor = MemoryCursor::new(Arc::clone(m), space, &Bounds::all(), false, Access::Wait)?;
-        Ok(Box::new(cursor) as Box<dyn Cursor>)
-    };
-    Ok(Merge::new(memtables.iter().map(cursor).collect::<Result<_>>()?, space, false))
 }

@@ -1,0 +1,82 @@
+//! What a flush reads of a memtable: the entries that no other one hides, in order. Of a key that was written again and again only the last entry is
+//! sorted, and looked for in memory a second time.
+
+use super::entries::Entries;
+use super::sort::sort;
+use super::unplaced::{Section, section};
+use crate::options::KeySections;
+use crate::sst::Head;
+use std::collections::BTreeMap;
+
+/// Whether an entry hides those of its key that follow it in internal order, for every view and for good.
+pub(crate) type Hides<'h> = &'h dyn Fn(&Head) -> bool;
+
+/// Entries in internal order. Those that are left out are hidden; some that are hidden may be there. Nothing may be written meanwhile.
+pub(super) fn survivors(entries: &Entries, rule: Option<KeySections>, hides: Hides<'_>) -> Vec<u32> {
+    let mut sections = BTreeMap::<Section, Vec<u32>>::new();
+    // Of each entry one that stands before it in its list, and hides. From the last entry to the first they are read as they lie in memory.
+    let mut hiders = vec![None; entries.len() as usize];
+    for (index, entry) in (0..entries.len()).rev().filter_map(|index| Some((index, entries.get(index)?))) {
+        let before: Option<u32> = hiders.get(index as usize).copied().flatten();
+        // Other keys may be in the same list.
+        let hider =
+            before.filter(|&before| entries.get(before).is_some_and(|hider| hider.key() == entry.key()));
+        if hider.is_none() {
+            sections.entry(section(rule, entry.key())).or_default().push(index);
+        }
+        if let Some(next) = entry.next().and_then(|next| hiders.get_mut(next as usize)) {
+            *next = hider.or_else(|| hides(&entry.head()).then_some(index));
+        }
+    }
+    drop(hiders);
+    sections.values_mut().for_each(|section| section.reverse());
+    sort(entries, sections.values().map(|section| &section[..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Hashed, Memtable};
+    use crate::sst::Head;
+    use crate::types::{Kind, Space};
+    use proptest::prelude::*;
+
+    /// What a flush reads of these keys and versions, whose lists are chosen by `hash`: key, version and sequence.
+    fn read(writes: &[(u8, u64)], hash: fn(u8) -> u64, floor: u64) -> Vec<(u8, u64, u64)> {
+        let memtable = Hashed::new(None);
+        for (&(key, version), sequence) in writes.iter().zip(1..) {
+            let head = Head { version, sequence, kind: Kind::Value, late: false, expires_at: None, tag: 0 };
+            memtable.insert(Space::Data, &head, hash(key), &[key], b"");
+        }
+        let mut stretch = memtable.survivors(&|head| head.version <= floor);
+        let entries = std::iter::from_fn(|| memtable.next(&mut stretch));
+        entries.map(|entry| (entry.key()[0], entry.head.version, entry.head.sequence)).collect()
+    }
+
+    #[test]
+    fn of_a_key_that_was_written_often_one_entry_below_the_floor_is_left() {
+        let writes: Vec<_> = (1..=3000).map(|version| ((version % 2) as u8, version)).collect();
+        let left: Vec<_> =
+            read(&writes, u64::from, 2997).iter().map(|&(key, version, _)| (key, version)).collect();
+        assert_eq!(left, [(0, 3000), (0, 2998), (0, 2996), (1, 2999), (1, 2997)]);
+    }
+
+    proptest! {
+        /// Versions come in any order, and three keys share each list.
+        #[test]
+        fn only_hidden_entries_are_left_out(
+            writes in prop::collection::vec((0..12u8, 1..40u64), 0..1500),
+            floor in 0..41u64,
+        ) {
+            let mut all: Vec<_> = writes.iter().zip(1..).map(|(&(key, version), at)| (key, version, at)).collect();
+            all.sort_unstable_by_key(|&(key, version, sequence): &(u8, u64, u64)| (key, !version, !sequence));
+            let found = read(&writes, |key| u64::from(key / 3), floor);
+            let (mut found, mut hidden) = (found.into_iter().peekable(), None);
+            for entry in all {
+                let is_there = found.next_if_eq(&entry).is_some();
+                prop_assert!(is_there || hidden == Some(entry.0), "{entry:?} is missing");
+                hidden = (entry.1 <= floor).then_some(entry.0);
+            }
+            prop_assert_eq!(found.next(), None);
+        }
+    }
+}
