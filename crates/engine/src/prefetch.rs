@@ -1,5 +1,18 @@
 //! A hint to the processor. A plain load holds up all that comes behind it, at the latest at the next lock; this does not.
 
+/// What the processor loads at once.
+const LINE_BYTES: usize = 64;
+/// Beyond this it loads ahead by itself.
+const PREFETCHED_BYTES_MAX: usize = 512;
+
+/// Begins to bring values that follow one another into the processor's caches; of many, the first ones.
+#[inline]
+pub(crate) fn prefetch_all<T>(values: &[T]) {
+    let size = size_of::<T>().max(1);
+    let values = values.get(..PREFETCHED_BYTES_MAX / size).unwrap_or(values);
+    values.iter().step_by((LINE_BYTES / size).max(1)).chain(values.last()).for_each(prefetch);
+}
+
 /// Begins to bring the cache line of a value into the processor's caches.
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the instruction has no safe interface")]
@@ -10,6 +23,18 @@ pub(crate) fn prefetch<T>(value: &T) {
     unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) }
 }
 
-/// Stable Rust has no such hint for other processors.
-#[cfg(not(target_arch = "x86_64"))]
+/// The same on 64-bit ARM.
+#[cfg(target_arch = "aarch64")]
+#[expect(unsafe_code, reason = "the instruction has no safe interface")]
+#[inline]
+pub(crate) fn prefetch<T>(value: &T) {
+    let address = std::ptr::from_ref(value);
+    // SAFETY: the instruction belongs to the base set, never faults, and changes nothing that a program can see.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags))
+    }
+}
+
+/// Other processors get no hint.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(crate) fn prefetch<T>(_: &T) {}

@@ -1,6 +1,7 @@
 //! An append-only list of entries: one writer, many readers, no entry ever moves. The first pieces double in size, so that a small memtable
 //! stays small; later ones are alike, so that a large one has no more to spare than one of them.
 
+use crate::prefetch::{prefetch, prefetch_all};
 use crate::sst::Head;
 use crate::types::{Kind, Sequence, Version};
 use bytes::Bytes;
@@ -67,6 +68,11 @@ impl Entry {
 
     pub(super) fn key(&self) -> &[u8] {
         self.bytes.get(..usize::from(self.key_len)).unwrap_or_default()
+    }
+
+    /// Begins to load key and payload, of a long one the beginning.
+    pub(super) fn prefetch(&self) {
+        prefetch_all(&self.bytes);
     }
 
     pub(super) fn share(&self) -> MemtableEntry {
@@ -137,10 +143,15 @@ fn fresh_piece(entries: usize, taken: &mut u64) -> Piece {
 impl Entries {
     /// Brings entries into the processor's caches, then their keys. Neighbours in order lie anywhere in memory: only so do the waits for them overlap.
     pub(super) fn load_early(&self, indexes: impl Iterator<Item = u32> + Clone) {
-        let entries = indexes.filter_map(|index| self.get(index));
-        let versions = entries.clone().fold(0, |seen, entry| seen ^ entry.version);
-        let keys = entries.fold(0, |seen, entry| seen ^ entry.bytes.first().unwrap_or(&0));
-        std::hint::black_box((versions, keys));
+        indexes.clone().for_each(|index| self.prefetch(index));
+        indexes.filter_map(|index| self.get(index)?.bytes.first()).for_each(prefetch);
+    }
+
+    /// Begins to load an entry.
+    #[inline]
+    pub(super) fn prefetch(&self, index: u32) {
+        // The next one begins where it ends, which is in another cache line.
+        self.slots_from(index).unwrap_or_default().iter().take(2).for_each(prefetch);
     }
 
     /// Entries that can be looked at.
@@ -150,11 +161,15 @@ impl Entries {
 
     #[inline]
     pub(super) fn get(&self, index: u32) -> Option<&Entry> {
+        self.slots_from(index)?.first()?.get()
+    }
+
+    /// The slot of an entry, and those behind it in its piece.
+    #[inline]
+    fn slots_from(&self, index: u32) -> Option<&[OnceLock<Entry>]> {
         match position(index) {
-            Place::Small { piece, at } => self.small.get(piece)?.get()?.get(at)?.get(),
-            Place::Large { shelf, piece, at } => {
-                self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(at)?.get()
-            }
+            Place::Small { piece, at } => self.small.get(piece)?.get()?.get(at..),
+            Place::Large { shelf, piece, at } => self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(at..),
         }
     }
 
@@ -167,6 +182,7 @@ impl Entries {
             debug_assert!(fresh.is_ok(), "one writer at a time");
         }
         self.len.store(index + 1, Release);
+        self.prefetch(index + 1);
         (index, taken)
     }
 

@@ -9,6 +9,7 @@ use super::survivors::survivors;
 use super::{Each, Hides, Keys, Memtable, MemtableEntry, Stretch, Summary, Visit};
 use crate::error::Result;
 use crate::options::KeySections;
+use crate::prefetch::prefetch_all;
 use crate::sst::{Access, Head};
 use crate::types::{Kind, Sequence, Space, Version};
 use bytes::{Bytes, BytesMut};
@@ -91,6 +92,9 @@ impl Arena {
         }
         self.piece.extend_from_slice(key);
         self.piece.extend_from_slice(payload);
+        // The next write is expected to be as long. It would wait for this memory at its first lock.
+        let next = self.piece.spare_capacity_mut();
+        prefetch_all(next.get(..len).unwrap_or(next));
         (self.piece.split().freeze(), taken)
     }
 }
@@ -170,20 +174,20 @@ impl Memtable for Hashed {
         taken
     }
 
-    fn load_early(&self, hash: u64) -> u64 {
-        self.index.load_early(hash)
-    }
-
     fn prefetch(&self, hash: u64) {
         self.index.prefetch(hash);
     }
 
-    fn load_entry_early(&self, hash: u64, with_key: bool) -> u64 {
-        let entry = self.index.first(hash).and_then(|index| self.entries.get(index));
-        entry.map_or(0, |entry| match with_key {
-            true => entry.key().first().copied().map_or(0, u64::from),
-            false => entry.version(),
-        })
+    fn prefetch_entry(&self, hash: u64) -> bool {
+        self.index.first(hash).map(|index| self.entries.prefetch(index)).is_some()
+    }
+
+    fn prefetch_content(&self, hash: u64) {
+        self.index
+            .first(hash)
+            .and_then(|index| self.entries.get(index))
+            .into_iter()
+            .for_each(Entry::prefetch);
     }
 
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {

@@ -89,12 +89,7 @@ impl Index {
         entry_in(probe(self.table(part)?, bits)?.1)
     }
 
-    /// Loads the slot that a write of the key begins with; answers something that depends on it.
-    pub(super) fn load_early(&self, hash: u64) -> u64 {
-        self.first_slot(hash).map_or(0, |slot| slot.load(Relaxed))
-    }
-
-    /// As [`Index::load_early`], without waiting for it.
+    /// Begins to load the slot that a write of the key begins with.
     pub(super) fn prefetch(&self, hash: u64) {
         self.first_slot(hash).into_iter().for_each(prefetch);
     }

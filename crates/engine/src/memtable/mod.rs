@@ -37,14 +37,14 @@ pub(crate) trait Memtable: Send + Sync {
     /// `hash` is the [`key_hash`](crate::checksum::key_hash) of the key.
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64;
 
-    /// Loads what the insertion of a key with this hash begins with into the processor's caches; answers something that depends on it.
-    fn load_early(&self, hash: u64) -> u64;
-
-    /// As [`Memtable::load_early`], without waiting for it.
+    /// Begins to load what a lookup or an insertion of a key with this hash begins with.
     fn prefetch(&self, hash: u64);
 
-    /// As [`Memtable::load_early`] for the newest entry of a key with this hash, whose slot was loaded; `with_key`: for its key, once the entry was.
-    fn load_entry_early(&self, hash: u64, with_key: bool) -> u64;
+    /// Waits for that, and begins to load the newest entry of the key. Answers whether there may be one.
+    fn prefetch_entry(&self, hash: u64) -> bool;
+
+    /// Waits for the entry, and begins to load its key and payload.
+    fn prefetch_content(&self, hash: u64);
 
     /// Shows the entries of `key` with a version at or below `at`, in internal order, until `each`
     /// ends it.

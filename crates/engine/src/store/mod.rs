@@ -82,16 +82,17 @@ impl Store {
 
     /// As [`Store::load_early`] for keys that are about to be [read and written](Tree::get_to_write), each with its tree.
     pub fn load_early_to_write<'t>(&self, keys: impl Iterator<Item = (&'t Tree, u64)>) {
-        let mut hashes = Vec::with_capacity(keys.size_hint().0);
-        let keys = keys.inspect(|(_, hash)| hashes.push(*hash));
-        let keys: Vec<_> = keys.filter_map(|(tree, hash)| Some((tree.state().active()?, hash))).collect();
-        self.load_early(&hashes);
+        let keys: Vec<_> = keys.map(|(tree, hash)| (tree.state().active(), hash)).collect();
+        let in_memory = || keys.iter().filter_map(|(memtable, hash)| Some((memtable.as_ref()?, *hash)));
         // One step of all lookups after the other: only so do their waits overlap.
-        let slots = keys.iter().fold(0, |seen, (memtable, hash)| seen ^ memtable.load_early(*hash));
-        let load = |seen, with_key| {
-            keys.iter().fold(seen, |seen, (memtable, hash)| seen ^ memtable.load_entry_early(*hash, with_key))
-        };
-        std::hint::black_box(load(load(slots, false), true));
+        in_memory().for_each(|(memtable, hash)| memtable.prefetch(hash));
+        let mut hashes: Vec<_> = keys.iter().map(|(_, hash)| *hash).collect();
+        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&hashes));
+        let mut memtables = keys.iter().map(|(memtable, _)| memtable.as_ref());
+        // Rows answer only what the memtables don't have.
+        hashes.retain(|hash| !memtables.next().flatten().is_some_and(|active| active.prefetch_entry(*hash)));
+        self.load_early(&hashes);
+        in_memory().for_each(|(memtable, hash)| memtable.prefetch_content(hash));
     }
 
     /// The folder.

@@ -152,8 +152,8 @@ impl Rows {
     pub(crate) fn load_early(&self, hashes: &[u64]) {
         let parts = self.parts.load();
         let keys = || hashes.iter().filter_map(|&hash| Some((part(&parts, hash)?, hash)));
-        let lines = keys().fold(0, |seen, (part, hash)| seen ^ part.load_line(hash));
-        std::hint::black_box(keys().fold(lines, |seen, (part, hash)| seen ^ part.load_row(hash)));
+        keys().for_each(|(part, hash)| part.prefetch_line(hash));
+        keys().for_each(|(part, hash)| part.prefetch_row(hash));
     }
 
     /// Begins to load what a write of these keys will need: no more than the index.

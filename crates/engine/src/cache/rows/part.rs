@@ -270,27 +270,16 @@ impl Part {
         self.line(hash).into_iter().for_each(prefetch);
     }
 
-    /// Loads the key's line of the index; answers something that depends on it.
+    /// Begins to load the cache lines of the key's row. It waits for the line of the index.
     #[inline]
-    pub(super) fn load_line(&self, hash: u64) -> u64 {
-        self.line(hash).map_or(0, |line| line[0].load(Relaxed))
-    }
-
-    /// Loads the cache lines of the key's row; answers something that depends on them.
-    #[inline]
-    pub(super) fn load_row(&self, hash: u64) -> u64 {
-        let mut seen = 0;
+    pub(super) fn prefetch_row(&self, hash: u64) {
         for slot in self.line(hash).iter().flat_map(|line| &line[1..]) {
             let slot = slot.load(Relaxed);
             if is_of(slot, hash) && slot & PENDING == 0 {
                 let words = self.words((slot & PLACE).wrapping_sub(1));
-                seen ^= [0, LINE, 2 * LINE]
-                    .iter()
-                    .filter_map(|&ahead| words.get(ahead))
-                    .fold(0, |seen, word| seen ^ word.load(Relaxed));
+                [0, LINE, 2 * LINE].iter().filter_map(|&ahead| words.get(ahead)).for_each(prefetch);
             }
         }
-        seen
     }
 
     /// What its rows may take.

@@ -21,8 +21,6 @@ pub(super) const ROW_WORDS_MAX: usize = HEADER + ROW_BYTES_MAX / 8 + 2;
 const NOTHING: u8 = 0;
 /// Instead of an expiry.
 const NEVER: u64 = u64::MAX;
-/// Words that are copied at a time.
-const PIECE: usize = 16;
 
 /// The key of a row, and what a valid row of it must say beside.
 #[derive(Debug, Clone, Copy)]
@@ -121,14 +119,12 @@ pub(super) fn copy(words: &[AtomicU64], length: usize) -> Vec<u8> {
 
 /// Appends a value out of its words.
 pub(super) fn append(out: &mut Vec<u8>, words: &[AtomicU64], length: usize) {
-    let end = out.len() + length;
-    for piece in words.chunks(PIECE) {
-        let mut bytes = [0; PIECE * 8];
-        for (to, from) in bytes.chunks_exact_mut(8).zip(piece) {
-            to.copy_from_slice(&from.load(Relaxed).to_le_bytes());
-        }
-        out.extend_from_slice(bytes.get(..end - out.len()).unwrap_or(&bytes));
-    }
+    let start = out.len();
+    out.resize(start + length, 0);
+    let (whole, rest) = out.get_mut(start..).unwrap_or_default().as_chunks_mut::<8>();
+    let last = words.get(whole.len()).map_or(0, |word| word.load(Relaxed));
+    whole.iter_mut().zip(words).for_each(|(to, from)| *to = from.load(Relaxed).to_le_bytes());
+    rest.iter_mut().zip(last.to_le_bytes()).for_each(|(to, from)| *to = from);
 }
 
 #[cfg(test)]
