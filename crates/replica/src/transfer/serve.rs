@@ -100,3 +100,45 @@ fn piece_read(transfer: TransferId, number: u64, piece: &ReadPiece) -> Input {
     let end = last.then(Vec::new);
     Input::PieceRead { transfer, number, items: items.clone(), cursor: Arc::clone(cursor), end }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{HardStates, ReplicaConfig, ReplicaParts};
+    use kvorum_catalog::testing::{shard_id, store_on};
+    use kvorum_engine::TreeSettings;
+    use kvorum_engine::fs::sim::SimFs;
+    use kvorum_sync::{OpId, StoreId};
+
+    fn replica() -> ShardReplica {
+        let fs = SimFs::new(1);
+        let (store, _) = store_on(&fs, TreeSettings::with_history());
+        let (rows, config) = (HardStates::open(&store).unwrap(), ReplicaConfig::for_memory(8 << 20));
+        let (shard, me) = (shard_id(1), StoreId(1));
+        let parts = ReplicaParts { store, fs: Arc::new(fs), rows, shard, me, nonce: 1, config };
+        ShardReplica::open(parts, Moment(0), &mut Outbox::default()).unwrap()
+    }
+
+    // A transfer that was asked for anew while the job of its ended serving ran got the pieces that this one had kept.
+    #[test]
+    fn a_serving_that_has_ended_gives_out_no_piece() {
+        let (mut replica, transfer) = (replica(), TransferId { nonce: 2, number: 1 });
+        let ask = |replica: &mut ShardReplica, number| {
+            let want = Want::Final { since: OpId::ZERO, upto: OpId::ZERO, doubtful: Vec::new() };
+            replica.read_piece(transfer, number, TransferKind::Delta, want, &Arc::from([]));
+            replica.again.pop_front().map(|(input, _)| input)
+        };
+        assert!(ask(&mut replica, 0).is_none(), "it is to be read");
+        let serving = replica.sources.serving.get_mut(&transfer).unwrap();
+        let piece =
+            ReadPiece { payload: "old".into(), items: Vec::new(), cursor: Arc::from([]), last: false };
+        serving.pieces.push_back((0, piece));
+        serving.read = 1;
+        replica.start_serving(&mut Outbox::default());
+        assert!(matches!(ask(&mut replica, 0), Some(Input::PieceRead { number: 0, .. })));
+        replica.sources.end(transfer);
+        for number in [0, 1] {
+            assert!(matches!(ask(&mut replica, number), Some(Input::PieceFailed { .. })), "piece {number}");
+        }
+    }
+}
