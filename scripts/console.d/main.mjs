@@ -26,6 +26,9 @@ const SERIES = "reads,writes,command_p50,command_p99,command_p999,commit_p99,log
 const ASKED = [["status?scope=cluster", 2], [`status/history?scope=cluster&minutes=2&series=${SERIES}`, 10]];
 /** What that may cost all nodes together, as a part of one core. */
 const COST_MAX = 0.001;
+/** The median of so many rounds counts: a flush, or another program on the machine, can double the processor time of one. */
+const COST_ROUNDS = 9;
+const COST_REQUESTS = 100;
 
 let passed = 0;
 let failed = 0;
@@ -191,10 +194,14 @@ async function cost(_, nodes) {
     const idle = await during(() => new Promise((done) => setTimeout(done, 5000)));
     let part = 0;
     for (const [path, seconds] of ASKED) {
-      const { cpu, time } = await during(async () => {
-        for (let number = 0; number < 200; number += 1) await (await fetch(`http://127.0.0.1:${nodes[0].http}/v1/${path}`)).text();
-      });
-      part += (cpu - (idle.cpu / idle.time) * time) / 200 / (seconds * 1000);
+      const rounds = [];
+      for (let round = 0; round < COST_ROUNDS; round += 1) {
+        const { cpu, time } = await during(async () => {
+          for (let number = 0; number < COST_REQUESTS; number += 1) await (await fetch(`http://127.0.0.1:${nodes[0].http}/v1/${path}`)).text();
+        });
+        rounds.push((cpu - (idle.cpu / idle.time) * time) / COST_REQUESTS);
+      }
+      part += rounds.sort((one, other) => one - other)[COST_ROUNDS >> 1] / (seconds * 1000);
     }
     const said = `${(part * 100).toFixed(3)} % of a core`;
     assert.ok(part < COST_MAX, said);
