@@ -188,6 +188,7 @@ fn prefixed(out: &mut Vec<u8>, kind: u8, number: i64) {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use kvorum_model::ErrorReply;
 
     #[test]
     fn lengths_of_any_number_of_digits() {
@@ -197,7 +198,6 @@ mod tests {
             assert_eq!(out, format!("${count}\r\n").as_bytes());
         }
     }
-    use kvorum_model::ErrorReply;
 
     fn both(reply: &Reply) -> (String, String) {
         let encode = |protocol| {
