@@ -4,7 +4,7 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
 use scoped_tls_hkt::scoped_thread_local;
 
 scoped_thread_local!(
-    /// The host of the script that this thread runs. Lua's functions outlive it: to make them anew for each run took as long as a short script.
+    /// The host of the script that this thread runs. Lua's functions outlive it: making them anew for each run would slow short scripts down.
     static mut HOST: for<'h> &'h mut dyn Host
 );
 
