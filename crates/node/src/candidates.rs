@@ -9,6 +9,8 @@ const FRESH_MS: u64 = 20;
 /// Members that a window is expected to have: twice as many each time that they were used up.
 const MEMBERS_MIN: usize = 4;
 pub(crate) const MEMBERS_MAX: usize = 128;
+/// Several clients may have waited for a window each. Beyond this their members are left out.
+const KEPT_MEMBERS_MAX: usize = 1_024;
 const SETS_MAX: usize = 16;
 
 /// The candidates of the sets that were popped last.
@@ -49,17 +51,25 @@ impl Candidates {
         if let Some(pool) = pools.iter_mut().find(|pool| pool.is_of(set)) {
             return pool.keys.pop().map_or(Next::Read(pool.members), Next::Key);
         }
-        if pools.len() < SETS_MAX {
-            let (tree, prefix) = (set.0, set.1.into());
-            pools.push(Pool { tree, prefix, read_ms: now_ms, members: MEMBERS_MIN, keys: Vec::new() });
-        }
+        pool_of(&mut pools, set, now_ms);
         Next::Alone
     }
 
-    /// These were read now, in place of those before.
+    /// These were read now.
     pub(crate) fn keep(&self, set: Set<'_>, now_ms: u64, keys: Vec<TreeKey>) {
-        if let Some(pool) = self.0.lock().iter_mut().find(|pool| pool.is_of(set)) {
-            (pool.read_ms, pool.members, pool.keys) = (now_ms, (pool.members * 2).min(MEMBERS_MAX), keys);
+        if let Some(pool) = pool_of(&mut self.0.lock(), set, now_ms) {
+            (pool.read_ms, pool.members) = (now_ms, (pool.members * 2).min(MEMBERS_MAX));
+            pool.keys.extend(keys);
+            pool.keys.truncate(KEPT_MEMBERS_MAX);
         }
     }
+}
+
+/// The pool of a set, which is begun if there is space for another one.
+fn pool_of<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
+    if pools.len() < SETS_MAX && !pools.iter().any(|pool| pool.is_of(set)) {
+        let (tree, prefix) = (set.0, set.1.into());
+        pools.push(Pool { tree, prefix, read_ms: now_ms, members: MEMBERS_MIN, keys: Vec::new() });
+    }
+    pools.iter_mut().find(|pool| pool.is_of(set))
 }

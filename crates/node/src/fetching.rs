@@ -6,9 +6,11 @@
 //! The trees don't show it: the newer write may have gone to a table, and out of the cache,
 //! already.
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 /// The keys of one shard that are being read, under the shard's latch.
 #[derive(Default)]
@@ -20,7 +22,35 @@ struct Interest {
     readers: usize,
     writes: u64,
     /// Made when it is first asked for.
-    turn: Option<Arc<Mutex<()>>>,
+    turn: Option<Arc<Turn>>,
+}
+
+/// Lets the readers of many elements of one collection read one after the other.
+#[derive(Default)]
+pub(crate) struct Turn {
+    lock: Mutex<()>,
+    /// Whether the holder is asking for memory.
+    is_asking: AtomicBool,
+}
+
+impl Turn {
+    /// Waits for those before as long as they read, and looks at them `every` so often. `None`: one of them waits for memory, perhaps for the caller's.
+    pub(crate) fn take(&self, every: Duration) -> Option<MutexGuard<'_, ()>> {
+        loop {
+            let held = self.lock.try_lock_for(every);
+            if held.is_some() || self.is_asking.load(Relaxed) {
+                return held;
+            }
+        }
+    }
+
+    /// Asks for memory, which may take long.
+    pub(crate) fn asking<T>(&self, ask: impl FnOnce() -> T) -> T {
+        self.is_asking.store(true, Relaxed);
+        let answer = ask();
+        self.is_asking.store(false, Relaxed);
+        answer
+    }
 }
 
 impl Fetching {
@@ -35,7 +65,7 @@ impl Fetching {
     }
 
     /// What the readers of a key hold, one after the other, to read many of its elements.
-    pub(crate) fn turn(&mut self, key: &[u8]) -> Option<Arc<Mutex<()>>> {
+    pub(crate) fn turn(&mut self, key: &[u8]) -> Option<Arc<Turn>> {
         Some(Arc::clone(self.keys.get_mut(key)?.turn.get_or_insert_default()))
     }
 
@@ -102,5 +132,22 @@ mod tests {
         assert!(fetching.is_empty());
         fetching.written(b"k");
         assert!(fetching.is_empty());
+    }
+
+    // Readers gave up waiting after half a second. Where one read took longer, as across millions of tombstones, all of them made it at once.
+    #[test]
+    fn a_turn_is_awaited_until_its_holder_asks_for_memory() {
+        let turn = Turn::default();
+        let held = turn.take(Duration::ZERO);
+        assert!(turn.asking(|| turn.take(Duration::ZERO).is_none()));
+        std::thread::scope(|scope| {
+            let waiter = scope.spawn(|| turn.take(Duration::ZERO).is_some());
+            // The holder reads on, while the waiter's time runs out again and again.
+            for _ in 0..10_000 {
+                std::thread::yield_now();
+            }
+            drop(held);
+            assert!(waiter.join().unwrap());
+        });
     }
 }

@@ -25,8 +25,11 @@ const HASHES: u64 = 1 << 32;
 const TOGETHER: usize = 8;
 /// Of a set with more members than this, pops that follow each other closely take theirs from one window.
 pub(crate) const POPPED_APART_MAX: u64 = 4_096;
-/// In so many windows too few elements may be found.
-const WINDOWS_MAX: usize = 4;
+/// After so many windows with too few elements, each is twice as wide as the one before.
+const NARROW_WINDOWS: usize = 4;
+/// So many elements of a wider window are read at least, if it has them: pops leave runs of members with long gaps between, and none of a run is to be
+/// favoured.
+const RUN_MAX: usize = 256;
 
 /// What a command looks at.
 pub(crate) enum Part<'p> {
@@ -216,20 +219,20 @@ impl<'r> Context<'_, 'r> {
         let (by_name, mut random) = (|| members.by_name(), self.random());
         let before = self.view().read_part(&by_name());
         let expected = count.saturating_add(if before.is_some() { TOGETHER } else { 2 * count.isqrt() });
-        let Ok(window) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
+        let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
         // Of names that were made to have one hash there may be any number in a window.
-        let most = expected.saturating_mul(8);
+        let mut most = expected.saturating_mul(8);
         if let Some((low, high)) = before {
             let found = self.members(members, &by_name().within(&low, &high), 0, most)?;
             if found.len() >= count {
                 return Ok(found);
             }
         }
-        for _ in 0..WINDOWS_MAX {
+        for tried in 1.. {
             let from = random.u32(..);
-            let (to, is_cut) = from.overflowing_add(window);
+            let (to, is_cut) = from.overflowing_add(width);
             let (from, to) = (by_name().from(&from.to_be_bytes()), to.to_be_bytes());
             let mut found = self.members(members, &if is_cut { from } else { from.before(&to) }, 0, most)?;
             if is_cut {
@@ -238,14 +241,12 @@ impl<'r> Context<'_, 'r> {
             if found.len() >= count {
                 return Ok(found);
             }
+            if tried >= NARROW_WINDOWS {
+                let Some(wider) = width.max(1).checked_mul(2) else { break };
+                (width, most) = (wider, most.max(RUN_MAX));
+            }
         }
-        let from = random.u32(..).to_be_bytes();
-        let mut found = self.members(members, &by_name().from(&from), 0, count)?;
-        let left = count - found.len();
-        if left > 0 {
-            found.extend(self.members(members, &by_name().before(&from), 0, left)?);
-        }
-        Ok(found)
+        self.members(members, &by_name(), 0, most)
     }
 
     /// A random member of a large set, if the view has one at hand.

@@ -1,5 +1,6 @@
 //! What a request that can't go on needs first.
 
+use super::candidates::WindowScan;
 use super::rank_scan::RankScan;
 use super::speculation::LongScript;
 use super::tree_elements::WantedElements;
@@ -26,6 +27,8 @@ pub(crate) enum Needs {
     Elements(Vec<WantedElements>),
     /// What is to be remembered of a large sorted set.
     Ranks(Box<RankScan>),
+    /// Members of a large set for pops to choose among.
+    Window(Box<WindowScan>),
     /// The latches of its keys: it reads elements.
     Latches,
     /// A store that may have elements: it writes the first.
@@ -94,6 +97,7 @@ impl Needs {
                 Work::Elements(wanted.into_iter().map(want).collect())
             }
             Needs::Ranks(scan) => Work::Ranks(scan),
+            Needs::Window(scan) => Work::Window(scan),
             Needs::Latches => Work::Latches,
             Needs::Format => Work::Format,
             Needs::Keyspace(at, reading) => Work::Keyspace(at, reading),

@@ -1,12 +1,50 @@
 //! Random members for pops that follow each other closely. One scan of a random window finds some for all of them. Nothing keeps these up to date:
 //! each is looked up when its turn comes, and any member that is still there is a right answer.
 
+use super::cache_miss::Needs;
+use super::elements::Seen;
 use super::site::Site;
 use super::view::BufferView;
 use crate::candidates::{MEMBERS_MAX, Next};
-use kvorum_engine::{Cached, FoundKind, Tree};
+use crate::local_store::LocalStore;
+use kvorum_engine::{Cached, Direction, FoundKind, Tree, View as TreeView};
 use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
 use std::ops::ControlFlow;
+
+/// Members that are read of a window.
+const READ_MEMBERS_MAX: usize = 2 * MEMBERS_MAX;
+/// Windows that a pop reads, and that it waits for, before it looks for a member by itself. Each is twice as wide as the one before.
+const WINDOWS_MAX: usize = 6;
+
+/// A window that is not in memory, or has too many tombstones for a network thread. What a command waits for is usually worthless once another client
+/// has written to the collection: candidates are not.
+#[derive(Debug)]
+pub(crate) struct WindowScan {
+    tree: Tree,
+    /// What the keys of the set's members begin with.
+    prefix: TreeKey,
+    low: TreeKey,
+    high: TreeKey,
+    seed: u64,
+}
+
+impl WindowScan {
+    /// Makes the members of the window candidates. Blocks.
+    pub(crate) fn run(&self, local: &LocalStore) -> kvorum_catalog::Result<()> {
+        let (range, mut keys) = (&self.low[..]..&self.high[..], Vec::new());
+        for pair in self.tree.range(range, &TreeView::newest(), Direction::Forward)?.take(READ_MEMBERS_MAX) {
+            let (key, found) = pair?;
+            if !found.value.is_empty() {
+                // A long name.
+                return Ok(());
+            }
+            keys.push(TreeKey::from_slice(&key));
+        }
+        fastrand::Rng::with_seed(self.seed).shuffle(&mut keys);
+        local.tools().candidates.keep((self.tree.id(), &self.prefix), local.time.now(), keys);
+        Ok(())
+    }
+}
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// See [`View::candidate`].
@@ -18,19 +56,34 @@ impl<S: Site> BufferView<'_, '_, S> {
         let tree = self.site.tree(self.namespace, all.owner()).filter(|_| self.is_write);
         let Some(tree) = tree else { return Ok(None) };
         self.check_latched(all.owner())?;
-        let (set, mut has_read) = ((tree.id(), all.bounds().0), false);
+        let (set, waits, mut reads) = ((tree.id(), all.bounds().0), self.fetched.window_scans, 0);
         loop {
             match self.tools.candidates.next(set, self.now_ms) {
                 Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
                 Next::Key(_) => {}
-                Next::Read(members) if !has_read => {
-                    has_read = true;
-                    let keys = self.read_candidates(tree, set.1, &window(members))?;
+                Next::Read(members) if reads < WINDOWS_MAX => {
+                    let (keys, seen) = self.read_candidates(tree, set.1, &window(members << reads))?;
+                    if keys.is_empty() && seen.elements > 0 {
+                        return Ok(None);
+                    }
+                    if keys.is_empty() && seen.cut.is_some() {
+                        return match waits < WINDOWS_MAX {
+                            true => Err(self.needs_window(tree, set.1, &window(MEMBERS_MAX << waits))),
+                            false => Ok(None),
+                        };
+                    }
                     self.tools.candidates.keep(set, self.now_ms, keys);
+                    reads += 1;
                 }
                 Next::Read(_) | Next::Alone => return Ok(None),
             }
         }
+    }
+
+    fn needs_window(&self, tree: &Tree, prefix: &[u8], window: &ElementRange<'_>) -> Stop {
+        let ((low, high), tree, seed) = (window.bounds(), tree.clone(), !self.seed());
+        let scan = WindowScan { tree, prefix: prefix.into(), low: low.into(), high: high.into(), seed };
+        self.lacks(Needs::Window(Box::new(scan)))
     }
 
     /// Whether it is known without the disk that a set has a member.
@@ -50,19 +103,20 @@ impl<S: Site> BufferView<'_, '_, S> {
         tree: &Tree,
         prefix: &[u8],
         window: &ElementRange<'_>,
-    ) -> Result<Vec<TreeKey>, Stop> {
+    ) -> Result<(Vec<TreeKey>, Seen), Stop> {
         let mut keys = Vec::new();
-        self.visit_entries(tree, &window.clone().limit(2 * MEMBERS_MAX), &mut |rest, value| {
-            if !value.is_empty() {
-                keys.clear();
-                return ControlFlow::Break(());
-            }
-            let mut key = TreeKey::from_slice(prefix);
-            key.extend_from_slice(rest);
-            keys.push(key);
-            ControlFlow::Continue(())
-        })?;
+        let seen =
+            self.visit_entries(tree, &window.clone().limit(READ_MEMBERS_MAX), &mut |rest, value| {
+                if !value.is_empty() {
+                    keys.clear();
+                    return ControlFlow::Break(());
+                }
+                let mut key = TreeKey::from_slice(prefix);
+                key.extend_from_slice(rest);
+                keys.push(key);
+                ControlFlow::Continue(())
+            })?;
         fastrand::Rng::with_seed(!self.seed()).shuffle(&mut keys);
-        Ok(keys)
+        Ok((keys, seen))
     }
 }

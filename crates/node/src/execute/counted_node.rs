@@ -20,8 +20,12 @@ pub(super) struct Side {
 
 impl Side {
     pub(super) fn new() -> Side {
+        Side::with_memory(64 << 20)
+    }
+
+    pub(super) fn with_memory(bytes: u64) -> Side {
         let mut settings = NodeSettings::new("/data");
-        settings.memory_bytes = 64 << 20;
+        settings.memory_bytes = bytes;
         let storage = Parts::new(Arc::new(SimFs::new(1)), TestClock::at(1_780_000_000_000));
         let parts = NodeParts { storage, seed: 1, background_threads: false };
         Side { node: Node::open_with(settings, parts).unwrap(), session: Session::new() }

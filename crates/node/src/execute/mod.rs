@@ -38,6 +38,7 @@ mod tree_elements;
 mod view;
 
 pub(crate) use cache_miss::{Needs, Source};
+pub(crate) use candidates::WindowScan;
 pub(crate) use code::{KnownCode, find_script};
 pub(crate) use guard::Bound;
 pub use guard::ScriptGuard;

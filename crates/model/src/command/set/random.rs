@@ -15,6 +15,8 @@ use crate::view::{TAG_SET, WholeRead};
 const REWRITTEN_MAX: u64 = POPPED_APART_MAX;
 /// … and so many deleted ones were read across for it.
 const CROSSED_MIN: u64 = 2_048;
+/// … or so many for each member that is left.
+const CROSSED_FOR_MEMBER_MIN: u64 = 4;
 /// With so many it joins a command that waits for elements already: a pop in between would make that one's read worthless.
 const CROSSED_TO_JOIN_MIN: u64 = CROSSED_MIN / 8;
 
@@ -46,7 +48,9 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
     let crossed = context.view().crossed() - before;
     let is_worth = match context.whole_read(key, REWRITTEN_MAX) {
         None => false,
-        Some(WholeRead::None) => crossed >= CROSSED_MIN,
+        Some(WholeRead::None) => {
+            crossed >= CROSSED_MIN || context.whole_read(key, crossed / CROSSED_FOR_MEMBER_MIN).is_some()
+        }
         Some(WholeRead::Awaited) => crossed >= CROSSED_TO_JOIN_MIN,
         Some(WholeRead::Done) => true,
     };

@@ -7,11 +7,15 @@ use std::collections::BTreeSet;
 /// A node with a set of so many thousand members.
 fn filled(thousands: usize) -> Side {
     let mut side = Side::new();
+    fill(&mut side, thousands);
+    side
+}
+
+fn fill(side: &mut Side, thousands: usize) {
     for from in (0..thousands).map(|thousand| thousand * 1_000) {
         let members: Vec<_> = (from..from + 1_000).map(|number| format!("m{number:06}")).collect();
         assert_eq!(side.run(&format!("SADD s {}", members.join(" "))), Reply::Integer(1_000));
     }
-    side
 }
 
 // Each pop took the next member behind a random hash. So most of them came to the end of the longest gap, which grew: the last ones read across nearly all
@@ -110,4 +114,49 @@ fn pops_that_follow_each_other_share_a_window_and_take_only_what_is_still_there(
     }
     assert!(looked_at < 2_000 * 2 && (900..1_100).contains(&of_lower_half), "{looked_at}, {of_lower_half}");
     assert_eq!(side.run("SCARD s"), Reply::count(left.len()));
+}
+
+// Pops that share windows leave members in runs, with long gaps. Small windows found none, and the next member behind a gap was taken: the first of a run.
+#[test]
+fn random_members_of_a_thinned_set_are_not_those_behind_its_gaps() {
+    let mut side = Side::with_memory(1 << 30);
+    fill(&mut side, 150);
+    for _ in 0..145_000 / 250 {
+        side.run_together(&["SPOP s"; 250]);
+    }
+    let chosen: BTreeSet<_> = (0..300).map(|_| format!("{:?}", side.run("SRANDMEMBER s"))).collect();
+    assert!(chosen.len() > 250, "{} different members", chosen.len());
+}
+
+// A gap is too long for a network thread. Each client read across one for a single member, and the pop of another made that worthless.
+#[test]
+fn clients_that_pop_a_thinned_set_share_what_they_wait_for() {
+    let mut side = Side::with_memory(1 << 30);
+    fill(&mut side, 150);
+    // A scan has the members in the order of their hashes: these leave one gap.
+    for _ in 0..145 {
+        let Reply::Array(page) = side.run("SSCAN s 0 COUNT 1000") else { panic!("no page") };
+        let Reply::Array(members) = &page[1] else { panic!("no members") };
+        let name = |member: &Reply| match member {
+            Reply::Bulk(name) => String::from_utf8_lossy(name).into_owned(),
+            other => panic!("{other:?}"),
+        };
+        side.run(&format!("SREM s {}", members.iter().map(name).collect::<Vec<_>>().join(" ")));
+    }
+    let pop: &[&[u8]] = &[b"SPOP", b"s"];
+    let mut clients: Vec<_> = (0..16).map(|_| Session::new()).collect();
+    let (mut popped, mut waits) = (BTreeSet::new(), 0);
+    while popped.len() < 800 {
+        let mut waiting = Vec::new();
+        for session in &mut clients {
+            match side.begin(session, pop) {
+                Ok(Reply::Bulk(member)) => assert!(popped.insert(member), "no member twice"),
+                Ok(other) => panic!("{other:?}"),
+                Err(prefetch) => waiting.push((session, prefetch)),
+            }
+        }
+        waits += waiting.len();
+        waiting.into_iter().for_each(|(session, prefetch)| session.resume(prefetch.run()));
+    }
+    assert!((1..popped.len() / 5).contains(&waits), "{waits} waits");
 }

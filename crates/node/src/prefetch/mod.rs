@@ -1,11 +1,15 @@
 //! Work that needs the disk, to be done where waiting does no harm.
 
-use crate::execute::{LongScript, RankScan, Source, Speculated, WantedElements};
-use crate::fetching::Fetching;
+mod interest;
+
+pub(crate) use interest::Interest;
+
+use crate::execute::{LongScript, RankScan, Source, Speculated, WantedElements, WindowScan};
 use crate::keyspace::{Reading, Scanned};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use bytes::Bytes;
+use interest::GoesOn;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, tree_name, with_user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -20,9 +24,6 @@ const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 
 /// Longer values are stored apart, not in blocks with others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
-
-/// A long read waits no longer for another one of the same collection, which may be waiting for memory.
-const TURN_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// What a blocked request needs before it can continue: records from the disk, or capacity in the
 /// write buffers.
@@ -39,6 +40,8 @@ pub(crate) enum Work {
     Elements(Vec<(WantedElements, Source)>),
     /// Scans a large sorted set for what is to be remembered of it.
     Ranks(Box<RankScan>),
+    /// Scans a part of a large set for members that pops choose among.
+    Window(Box<WindowScan>),
     /// None: from now on the request has the latches of its keys.
     Latches,
     /// Gives the store's folder the format that elements need.
@@ -80,44 +83,6 @@ pub(crate) struct WantedKey {
     pub(crate) interest: Option<Interest>,
 }
 
-/// An interest in the writes of a key, ended when dropped.
-pub(crate) struct Interest {
-    local: Arc<LocalStore>,
-    pub(crate) shard: ShardId,
-    pub(crate) key: Vec<u8>,
-    pub(crate) mark: u64,
-}
-
-impl Interest {
-    /// An interest in a key of a shard, whose latch is held.
-    pub(crate) fn begin(
-        local: &Arc<LocalStore>,
-        shard: ShardId,
-        key: &[u8],
-        fetching: &mut Fetching,
-    ) -> Interest {
-        Interest { local: Arc::clone(local), shard, key: key.to_vec(), mark: fetching.begin(key) }
-    }
-
-    /// Does a long read of the key's elements when no other one goes on; `None` if the key was written until then, so that nothing would come of it. Where
-    /// many clients need the same elements to change them, as at the end of a set that they pop, the first one does it for all.
-    fn in_turn<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
-        let Some(shard) = self.local.shard(self.shard) else { return Some(read()) };
-        let Some(turn) = shard.latch().fetching.turn(&self.key) else { return Some(read()) };
-        let _held = turn.try_lock_for(TURN_WAIT_MAX);
-        let is_newest = shard.latch().fetching.is_newest(&self.key, self.mark);
-        is_newest.then(read)
-    }
-}
-
-impl Drop for Interest {
-    fn drop(&mut self) {
-        if let Some(shard) = self.local.shard(self.shard) {
-            shard.latch().fetching.end(&self.key);
-        }
-    }
-}
-
 /// What a [`Prefetch`] brought, for [`Session::resume`](crate::Session::resume).
 #[derive(Default)]
 pub struct Fetched {
@@ -127,6 +92,8 @@ pub struct Fetched {
     elements: Vec<FetchedElements>,
     /// How often sorted sets were scanned for the request.
     pub(crate) rank_scans: usize,
+    /// The same of windows of a set.
+    pub(crate) window_scans: usize,
     /// Whether the request needs the latches of its keys, though it only reads.
     pub(crate) latched: bool,
     /// The record of the request's idempotency key; `None` in it: there is none.
@@ -206,6 +173,10 @@ impl Prefetch {
                 (fetched.latched, fetched.rank_scans) = (true, fetched.rank_scans + 1);
                 scan.run(&local)
             }
+            Work::Window(scan) => {
+                (fetched.latched, fetched.window_scans) = (true, fetched.window_scans + 1);
+                scan.run(&local)
+            }
             Work::Latches => {
                 fetched.latched = true;
                 Ok(())
@@ -256,6 +227,7 @@ impl Fetched {
             keys: Vec::new(),
             elements: Vec::new(),
             rank_scans: 0,
+            window_scans: 0,
             latched: false,
             record: None,
             scanned: Vec::new(),
@@ -346,7 +318,7 @@ impl Fetched {
         for (wanted, (tree, interest)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
             let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) else { continue };
-            let mut read = || {
+            let mut read = |goes_on: GoesOn<'_>| {
                 wanted.read(tree, &mut |more| {
                     bytes += more;
                     is_given_up = !goes_on(bytes);
@@ -354,8 +326,8 @@ impl Fetched {
                 })
             };
             let entries = match interest.as_ref().filter(|_| wanted.are_many()) {
-                Some(interest) => interest.in_turn(read),
-                None => Some(read()),
+                Some(interest) => interest.in_turn(goes_on, read),
+                None => Some(read(goes_on)),
             };
             let Some(entries) = entries.transpose()? else { continue };
             if bytes > bytes_max {
