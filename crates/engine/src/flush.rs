@@ -49,7 +49,7 @@ impl Shared {
         self.flush_trees(&self.tree_states())
     }
 
-    /// Flushes what there is a reason to flush: sealed memtables, the largest ones when memory runs
+    /// Flushes what there is a reason to flush: sealed and cluttered memtables, the largest ones when memory runs
     /// short, those that hold back a long log, those of idle trees that keep space from being
     /// freed. Answers whether there was a reason.
     pub(crate) fn flush_some(&self) -> Result<bool> {
@@ -76,7 +76,8 @@ impl Shared {
             let sources = tree.sources.load();
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
             let rests = self.resting.rests_on_garbage(tree, &sources, &log, now, is_full);
-            if pins || rests || !sources.sealed.is_empty() {
+            let is_cluttered = sources.active.as_ref().is_some_and(|active| active.summary().is_cluttered());
+            if pins || rests || is_cluttered || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);
             } else if let Some(active) = &sources.active {
                 rest.push((active.summary().bytes, tree.id));

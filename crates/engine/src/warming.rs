@@ -195,6 +195,9 @@ impl<'s> Walk<'s> {
             backward: false,
             access: Access::Wait,
             pin: Arc::clone(&sources),
+            high: Bound::Unbounded,
+            reading: Reading::Bulk,
+            crossed: 0,
         };
         let scan = Scan::new(parts, ScanLimit::NONE).without_blobs();
         Ok(Walk { shared, rows, tree, era, sources, upto, scan })

@@ -1,15 +1,23 @@
 //! A range of keys, entry by entry: it may be told to read memory only, and pauses where it has looked at as much as it may.
 
-use super::visible::{Cleared, Visibility};
+use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
 use crate::error::{Error, Result};
-use crate::sst::{Access, Head};
+use crate::sst::{Access, Head, Reading};
 use crate::tree::Sources;
-use crate::types::{Kind, Version};
+use crate::types::{Kind, Space, Version};
 use crate::view::{Found, FoundKind};
 use bytes::Bytes;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
+
+/// For each key that a scan shows it may pass so many entries, and none of them counts as crossed in vain.
+const ENTRIES_FOR_KEY: i64 = 4;
+/// Fewer entries than this are not worth telling.
+const CROSSED_MIN: i64 = 64;
+
+/// Behind so many older entries of a key the next key is sought: that takes about as long as to pass them.
+const HIDDEN_MAX: u32 = 32;
 
 /// How much a [`Scan`] looks at before it pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +93,19 @@ pub(crate) struct ScanParts {
     pub(crate) access: Access,
     /// Keeps the files in place.
     pub(crate) pin: Arc<Sources>,
+    /// Where its keys end, and how it reads tables.
+    pub(crate) high: Bound<Bytes>,
+    pub(crate) reading: Reading,
+    /// Entries that were looked at, less those that the keys shown allow.
+    pub(crate) crossed: i64,
+}
+
+impl Drop for ScanParts {
+    fn drop(&mut self) {
+        if let Some(active) = self.pin.active.as_ref().filter(|_| self.crossed >= CROSSED_MIN) {
+            active.note_crossed(self.crossed.unsigned_abs());
+        }
+    }
 }
 
 /// What decides for a key: the entry, and its payload as it is.
@@ -113,6 +134,8 @@ struct Ahead {
     /// False before the first key.
     is_at_key: bool,
     is_decided: bool,
+    /// Entries behind the one that has decided.
+    hidden: u32,
     /// The version that a marker took back last.
     retracted: Option<Version>,
 }
@@ -121,11 +144,12 @@ impl Ahead {
     /// The merge is at an entry of this key.
     fn go_to(&mut self, key: &[u8]) {
         if self.is_at_key && self.key == key {
+            self.hidden += u32::from(self.is_decided);
             return;
         }
         self.key.clear();
         self.key.extend_from_slice(key);
-        (self.is_at_key, self.is_decided, self.retracted) = (true, false, None);
+        (self.is_at_key, self.is_decided, self.hidden, self.retracted) = (true, false, 0, None);
     }
 
     /// Whether this entry decides, which the view admits.
@@ -219,7 +243,11 @@ impl Scan {
         }
         loop {
             if !self.parts.backward && self.parts.merge.only().is_some() {
-                return self.visit_only(entries, each);
+                let visited = self.visit_only(entries, each)?;
+                if let Some(visited) = visited {
+                    return Ok(visited);
+                }
+                continue;
             }
             let shown = if self.parts.backward {
                 let step = self.back();
@@ -238,15 +266,16 @@ impl Scan {
         }
     }
 
-    /// As [`Scan::visit`], forwards over the only source that is left: most ranges are in one table or memtable, and need no merge.
+    /// As [`Scan::visit`], forwards over the only source that is left: most ranges are in one table or memtable, and need no merge. `None`: it has
+    /// gone on to another key, and may have other sources now.
     fn visit_only(
         &mut self,
         entries: u64,
         each: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
-    ) -> Result<Visited> {
+    ) -> Result<Option<Visited>> {
         let (limit, ahead, taken) = (&mut self.limit, &mut self.ahead, &mut self.taken);
-        let ScanParts { merge, view, cleared, access, pin, .. } = &mut self.parts;
-        let Some(source) = merge.only() else { return Ok(Visited::End) };
+        let ScanParts { merge, view, cleared, access, pin, crossed, .. } = &mut self.parts;
+        let Some(source) = merge.only() else { return Ok(Some(Visited::End)) };
         let (cleared, access, tombstones, apart) = (*cleared, *access, self.tombstones, self.apart);
         let sight = Sight { cleared, tombstones, apart, access, pin };
         let mut visited = Ok(Visited::End);
@@ -258,13 +287,18 @@ impl Scan {
                     return ControlFlow::Break(());
                 }
                 limit.entries -= 1;
+                *crossed += 1;
                 ahead.go_to(key);
+                if ahead.hidden >= HIDDEN_MAX {
+                    return ControlFlow::Break(());
+                }
                 if !view.admits(head.version, head.sequence) || !ahead.decides(head) || !sight.has(head) {
                     return ControlFlow::Continue(());
                 }
                 let found = payload().and_then(|payload| sight.found(key, (*head, payload)));
                 let shown = found.map(|found| {
                     limit.count(key, &found);
+                    *crossed -= ENTRIES_FOR_KEY;
                     each(key, found)
                 });
                 match shown {
@@ -280,14 +314,33 @@ impl Scan {
             })
         });
         let visited = match run.and(visited) {
-            Err(Error::WouldRead) => Ok(Visited::WouldRead),
-            visited => visited,
+            Ok(_) if self.ahead.hidden >= HIDDEN_MAX => self.seek_next_key().map(|()| None),
+            visited => visited.map(Some),
         };
-        if !matches!(visited, Ok(Visited::Enough | Visited::LimitReached)) {
-            self.ended =
-                Some(if let Ok(Visited::WouldRead) = visited { Visited::WouldRead } else { Visited::End });
+        self.note_end_of_visit(visited)
+    }
+
+    /// Remembers that the scan is over, if it is.
+    fn note_end_of_visit(&mut self, visited: Result<Option<Visited>>) -> Result<Option<Visited>> {
+        match visited {
+            Ok(None | Some(Visited::Enough | Visited::LimitReached)) => {}
+            Err(Error::WouldRead) => {
+                self.ended = Some(Visited::WouldRead);
+                return Ok(self.ended);
+            }
+            _ => self.ended = Some(Visited::End),
         }
         visited
+    }
+
+    /// Leaves out the other entries of the key that the scan is at. One that is written again and again, as a counter is, may have millions.
+    fn seek_next_key(&mut self) -> Result<()> {
+        let low = Bound::Included([&self.ahead.key[..], &[0]].concat().into());
+        let bounds = Bounds { low, high: self.parts.high.clone() };
+        let cursors = self.parts.pin.cursors_above(Space::Data, &bounds, false, None, self.parts.reading)?;
+        self.parts.merge = Merge::new(cursors, Space::Data, false);
+        (self.ahead.hidden, self.taken) = (0, false);
+        Ok(())
     }
 
     /// Remembers that the scan is over, if it is; `None`: it would have to read.
@@ -320,12 +373,18 @@ impl Scan {
                 return Ok(Next::LimitReached);
             }
             self.limit.entries -= 1;
+            self.parts.crossed += 1;
             self.taken = true;
             self.ahead.go_to(merge.key());
+            if self.ahead.hidden >= HIDDEN_MAX {
+                self.seek_next_key()?;
+                continue;
+            }
             let is_seen = self.parts.view.admits(head.version, head.sequence);
             if is_seen && self.ahead.decides(head) && self.is_there(head) {
                 let found = self.found(&self.ahead.key, (*head, merge.payload()?))?;
                 self.limit.count(&self.ahead.key, &found);
+                self.parts.crossed -= ENTRIES_FOR_KEY;
                 return Ok(Next::Entry(found));
             }
         }
@@ -344,6 +403,7 @@ impl Scan {
                 if let Some((key, decided)) = decided.filter(|(_, (head, _))| self.is_there(head)) {
                     let found = self.found(&key, decided)?;
                     self.limit.count(&key, &found);
+                    self.parts.crossed -= ENTRIES_FOR_KEY;
                     return Ok(Next::Entry((key, found)));
                 }
             }
@@ -352,6 +412,7 @@ impl Scan {
                 return Ok(Next::LimitReached);
             }
             self.limit.entries -= 1;
+            self.parts.crossed += 1;
             self.taken = true;
             let new = || Behind { key: merge.key_bytes(), decided: None, lower: None };
             let at = self.behind.get_or_insert_with(new);

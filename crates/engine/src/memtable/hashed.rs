@@ -46,6 +46,7 @@ pub(crate) struct Hashed {
     highest_version: AtomicU64,
     has_retracts: AtomicBool,
     has_tombstones: AtomicBool,
+    crossed: AtomicU64,
 }
 
 /// By version and sequence, both downwards.
@@ -266,6 +267,11 @@ impl Memtable for Hashed {
         self.first_bytes.of(first)
     }
 
+    fn note_crossed(&self, entries: u64) {
+        // The others were in tables, which no flush changes.
+        self.crossed.fetch_add(entries.min(self.entries.len().into()), Relaxed);
+    }
+
     fn summary(&self) -> Summary {
         Summary {
             bytes: self.bytes.load(Relaxed),
@@ -276,6 +282,7 @@ impl Memtable for Hashed {
             smallest_version: !self.smallest_version.load(Relaxed),
             has_retracts: self.has_retracts.load(Relaxed),
             has_tombstones: self.has_tombstones.load(Relaxed),
+            crossed: self.crossed.load(Relaxed),
         }
     }
 }

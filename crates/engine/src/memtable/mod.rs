@@ -25,6 +25,10 @@ use crate::types::{Sequence, Space, Version};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
+/// A flush counts as much as passing so many entries, for its files, its syncs and the compactions that follow, and so many more for each of its entries.
+const FLUSH_COST_ENTRIES: u64 = 1 << 18;
+const FLUSH_COST_EACH: u64 = 4;
+
 /// Is shown entries, the payload on demand; says whether to continue.
 pub(crate) type Visit<'a> = dyn FnMut(&Head, &dyn Fn() -> Bytes) -> Result<ControlFlow<()>> + 'a;
 
@@ -78,6 +82,9 @@ pub(crate) trait Memtable: Send + Sync {
     /// How many entries have a key that begins with this byte; `None` if that is not known.
     fn entries_with(&self, first: u8) -> Option<u64>;
 
+    /// A scan has passed so many entries in vain: deleted ones, or older versions.
+    fn note_crossed(&self, entries: u64);
+
     /// What it is worth.
     fn summary(&self) -> Summary;
 }
@@ -100,4 +107,13 @@ pub(crate) struct Summary {
     pub(crate) has_retracts: bool,
     /// Whether it holds tombstones.
     pub(crate) has_tombstones: bool,
+    /// Entries that scans have passed in vain.
+    pub(crate) crossed: u64,
+}
+
+impl Summary {
+    /// Whether scans have lost more time to its garbage than a flush takes, which leaves the older versions out and lets compaction at the tombstones.
+    pub(crate) fn is_cluttered(&self) -> bool {
+        self.crossed >= FLUSH_COST_ENTRIES + self.entries * FLUSH_COST_EACH
+    }
 }

@@ -274,12 +274,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Seals what has become large, and wakes the flushing thread.
+    /// Seals what has become large or cluttered, and wakes the flushing thread.
     fn after_insert(&self, trees: &[(&Arc<TreeState>, Arc<dyn Memtable>)], added: u64) {
         let limit = self.settings.memtable_limit_bytes();
         let mut wanted = self.stall.add(added);
         for (state, memtable) in trees {
-            wanted |= memtable.summary().bytes >= limit && state.seal();
+            let summary = memtable.summary();
+            wanted |= (summary.bytes >= limit || summary.is_cluttered()) && state.seal();
         }
         if wanted {
             self.signals.flush_wanted();

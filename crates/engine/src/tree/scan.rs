@@ -58,6 +58,15 @@ impl Tree {
         self.scan_by(&owned(&keys), view, direction, Access::Cached, limit)
     }
 
+    /// Brings the fresh entries with these keys into order, however many they are, so that a [`Tree::scan_cached`] finds them so. It does not wait for the
+    /// disk.
+    pub fn bring_into_order<'k>(&self, keys: impl RangeBounds<&'k [u8]>) {
+        let Bounds { low, high } = owned(&keys);
+        for memtable in self.state.sources.load_full().memtables() {
+            memtable.stretch((low.clone(), high.clone()), false, Access::Wait);
+        }
+    }
+
     pub(super) fn scan_by(
         &self,
         bounds: &Bounds,
@@ -77,7 +86,9 @@ impl Tree {
             cursors => (cursors?, false),
         };
         let merge = Merge::new(cursors, Space::Data, backward);
-        let scan = Scan::new(ScanParts { merge, view, cleared, backward, access, pin }, limit);
+        let high = bounds.high.clone();
+        let parts = ScanParts { merge, view, cleared, backward, access, pin, high, reading, crossed: 0 };
+        let scan = Scan::new(parts, limit);
         Ok(if would_read { scan.that_would_read() } else { scan })
     }
 }

@@ -173,3 +173,65 @@ fn a_scan_of_memory_does_not_sort_a_large_memtable() {
         assert!(matches!(scan.step(), Ok(Scanned::Entry(found, _)) if found[..] == key(i + 1)), "{i}");
     }
 }
+
+// A memtable was flushed only when it was full. Until then every scan passed its tombstones, and no compaction could drop them.
+#[test]
+fn a_memtable_is_flushed_when_scans_have_crossed_much_of_it_in_vain() {
+    for direction in [Direction::Forward, Direction::Backward] {
+        let store = open(&SimFs::new(1));
+        let tree = filled(&store, 1_000);
+        let is_flushed_after = |scans: usize| {
+            for _ in 0..scans {
+                assert_eq!(tree.range(.., &View::newest(), direction).expect("a range").count(), 1_000);
+            }
+            while store.run_background().expect("no error") {}
+            tree.stats().memtable_bytes == 0
+        };
+        assert!(!is_flushed_after(400), "all that they read is there");
+        write(&store, |batch| {
+            (2_000..22_000).for_each(|i| batch.delete(&tree, &key(i), i.into(), Attributes::default()));
+        });
+        assert!(!is_flushed_after(10), "a flush would take longer");
+        assert!(is_flushed_after(20));
+    }
+}
+
+#[test]
+fn many_fresh_entries_are_scanned_from_memory_once_they_were_brought_into_order() {
+    let store = open(&SimFs::new(1));
+    let tree = filled(&store, 50_000);
+    assert_eq!(rest(&mut cached(&tree, Direction::Forward)).1, Scanned::WouldRead);
+    tree.bring_into_order(..);
+    assert_eq!(rest(&mut cached(&tree, Direction::Forward)).1, Scanned::LimitReached);
+}
+
+// Each scan passed all versions of a counter that its tree still had, in memtables and in tables.
+#[test]
+fn the_older_versions_of_a_key_are_left_out() {
+    let store = open(&SimFs::new(1));
+    let tree = store.tree("t", TreeSettings::with_history()).expect("a tree");
+    let mut version = 0;
+    for round in 0..4 {
+        write(&store, |batch| {
+            for i in (0..6).chain([1, 2, 5].into_iter().cycle().take(9_000)) {
+                version += 1;
+                batch.put(&tree, &key(i), version, b"value", Attributes::default());
+            }
+        });
+        if round % 2 == 1 {
+            store.flush().expect("flushed");
+        }
+        for (at, high) in [(version, 6), (version, 5), (version - 30, 6)] {
+            let (view, end) = (View::at(at), key(high));
+            let expected: Vec<_> = (0..high).map(|i| tree.get(&key(i), &view).expect("read")).collect();
+            let scan = || tree.scan(..&end[..], &view, Direction::Forward, ENTRIES).expect("a scan");
+            assert_eq!(rest(&mut scan()), ((0..high).collect(), Scanned::End), "within its limit");
+            let mut seen = Vec::new();
+            let visited = scan().visit(100, &mut |_, found| {
+                seen.push(Some(found));
+                ControlFlow::Continue(())
+            });
+            assert_eq!((visited.expect("read"), seen), (Visited::End, expected));
+        }
+    }
+}
