@@ -46,7 +46,7 @@ pub use context::{Context, evaluate};
 pub use effects::{Effect, Effects, Value};
 pub use element::{
     Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
-    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, covered, fields_due_from, incarnation_in,
+    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, fields_due_from, incarnation_in,
     incarnation_of, is_by_score, is_named_by_key, merge_changes, rest_of, string_bytes,
 };
 pub use error::{Cause, ErrorReply, Stop};

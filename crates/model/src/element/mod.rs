@@ -182,6 +182,11 @@ pub fn incarnation_in(value: &[u8]) -> Option<Incarnation> {
     Expanded::incarnation(value)
 }
 
+/// How many elements the value of an expanded collection counts.
+pub fn count_in(value: &bytes::Bytes) -> Option<u64> {
+    Expanded::read(value, None).map(|all| all.count)
+}
+
 /// The incarnation that an element, owner record or purge marker belongs to.
 pub fn incarnation_of(tree_key: &[u8]) -> Option<Incarnation> {
     Incarnation::read(tree_key.get(1..)?)

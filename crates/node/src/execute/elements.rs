@@ -20,7 +20,13 @@ use std::ops::ControlFlow;
 
 /// What a range looks at most on a network thread; longer ones are read where waiting does no harm.
 const LOOKED_AT_MAX: u64 = 4_096;
-const LOOKED_AT_BYTES_MAX: usize = 1 << 20;
+const LOOKED_AT_BYTES_MAX: u64 = 1 << 20;
+
+/// A command whose read was of no use, as others wrote to the collection meanwhile, looks at so many times as much under the latch, where nobody can. Else
+/// it might never end. To work on so many elements takes it about as long there.
+const MORE_AFTER_LOSS: u64 = 16;
+/// After so many losses it also sorts what the others have written, however much that is.
+const LOSSES_TO_SORT: u32 = 2;
 
 /// Between two elements deleted entries are counted in steps of so many. It is worth remembering where these are.
 const STEP: ScanLimit = ScanLimit { entries: 16, bytes: u64::MAX };
@@ -36,6 +42,8 @@ thread_local! {
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) elements: usize,
+    /// Deleted elements that were crossed, about.
+    pub(super) crossed: u64,
     /// Where many deleted elements lie, and no others.
     pub(super) voids: SmallVec<[Void; 1]>,
     /// Whether there were enough elements.
@@ -67,6 +75,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         let found = self.fetched.elements(wanted)?;
         let fetching = self.site.fetching(self.namespace, &wanted.owner)?;
         found.mark.is_some_and(|mark| fetching.is_newest(&wanted.owner, mark)).then_some(found)
+    }
+
+    /// How many reads of elements were of no use for this request, the last one of this collection included.
+    fn lost_reads(&self, owner: &[u8]) -> u32 {
+        let is_lost = self.fetched.mark_of_elements(self.namespace, owner).is_some_and(|mark| {
+            self.site.fetching(self.namespace, owner).is_some_and(|fetching| !fetching.is_newest(owner, mark))
+        });
+        self.fetched.lost_reads + u32::from(is_lost)
     }
 
     pub(super) fn fetched_whole(&self, all: &ElementRange<'_>) -> WholeRead {
@@ -140,8 +156,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         let (low, high) = range.bounds();
         let way = direction(range.is_backward());
+        let lost_reads = self.lost_reads(range.owner());
+        if lost_reads >= LOSSES_TO_SORT {
+            tree.bring_into_order(low..high);
+        }
+        let times = MORE_AFTER_LOSS.saturating_pow(lost_reads);
         let mut scan = tree.scan_cached(low..high, &TreeView::newest(), way, STEP).map_err(stop)?;
-        let mut passing = Passing { range, each, seen, looked_at: 0, bytes: 0, crossed: 0, last: None };
+        let mut passing =
+            Passing { range, each, seen, times, looked_at: 0, bytes: 0, crossed: 0, last: None };
         while !passing.seen.is_enough && passing.seen.cut.is_none() {
             let visited = scan.visit(STEP.entries, &mut |key, found| passing.show(key, &found.value));
             match visited.map_err(stop)? {
@@ -154,13 +176,14 @@ impl<S: Site> BufferView<'_, '_, S> {
                 Visited::LimitReached if passing.may_go_on() => {
                     passing.looked_at += STEP.entries;
                     passing.crossed += STEP.entries;
+                    passing.seen.crossed += STEP.entries;
                     scan.renew(STEP);
                 }
                 Visited::LimitReached => passing.seen.cut = Some(Cut::Limit),
                 Visited::WouldRead => passing.seen.cut = Some(Cut::Cold),
             }
         }
-        self.crossed.set(self.crossed.get() + passing.crossed);
+        self.crossed.set(self.crossed.get() + passing.seen.crossed);
         #[cfg(test)]
         LOOKED_AT.set(LOOKED_AT.get() + passing.looked_at);
         Ok(passing.seen)
@@ -189,8 +212,10 @@ struct Passing<'p, 'k> {
     range: &'p ElementRange<'k>,
     each: Visit<'p>,
     seen: Seen,
+    /// How many times the usual limits it may take.
+    times: u64,
     looked_at: u64,
-    bytes: usize,
+    bytes: u64,
     /// Deleted elements since the last one that was there.
     crossed: u64,
     /// The key of that one, in a range of members by score: of others it does not matter where there are none.
@@ -199,7 +224,7 @@ struct Passing<'p, 'k> {
 
 impl Passing<'_, '_> {
     fn may_go_on(&self) -> bool {
-        self.looked_at < LOOKED_AT_MAX && self.bytes < LOOKED_AT_BYTES_MAX
+        self.looked_at / LOOKED_AT_MAX < self.times && self.bytes / LOOKED_AT_BYTES_MAX < self.times
     }
 
     fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {
@@ -210,7 +235,7 @@ impl Passing<'_, '_> {
             last.extend_from_slice(key);
         }
         self.looked_at += 1;
-        self.bytes += key.len() + value.len();
+        self.bytes += (key.len() + value.len()) as u64;
         self.seen.elements += 1;
         let visited = (self.each)(rest_of(key), value);
         self.seen.is_enough = visited.is_break() || self.seen.elements >= self.range.elements_max();

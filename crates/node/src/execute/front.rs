@@ -14,18 +14,20 @@ const READ_MEMBERS_MIN: usize = 24;
 const ASKED_MEMBERS_MAX: usize = 128;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Visits a range as its tree has it, if that is at the front of a sorted set that is popped. Answers whether it did.
+    /// Visits a range as its tree has it, if that is at the front of a sorted set that is popped, or all members are known. Answers whether it did.
     pub(super) fn visit_front(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<bool, Stop> {
         let ranks = self.tools.ranks;
-        if !range.is_by_score() || range.is_backward() || ranks.is_empty() {
+        if !range.is_by_score() || ranks.is_empty() {
             return Ok(false);
         }
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
         let Some(set) = self.set_now(tree, range) else { return Ok(false) };
         let (no_value, count) = (Bytes::new(), range.elements_max());
-        let mut visit = || ranks.visit_front(set, range.bounds(), count, |key| each(rest_of(key), &no_value));
-        Ok(visit() || count <= ASKED_MEMBERS_MAX && self.extend_front((tree, set), range)? && visit())
+        let part = (range.bounds(), range.is_backward());
+        let mut visit = || ranks.visit_front(set, part, count, |key| each(rest_of(key), &no_value));
+        let may_extend = !range.is_backward() && count <= ASKED_MEMBERS_MAX;
+        Ok(visit() || may_extend && self.extend_front((tree, set), range)? && visit())
     }
 
     /// Reads some members more, as far as they are in memory, if the range begins among those that are known. A pop begins with it.

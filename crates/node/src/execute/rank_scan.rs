@@ -38,6 +38,8 @@ pub(super) enum WantedRanks {
     Next { is_backward: bool },
     /// All members of the bucket that begins with this key; empty: of the first one, or of the set. `to`: where the next one begins.
     Counted { from: Key, to: Option<Key> },
+    /// All members of a small set, to be kept.
+    Whole,
 }
 
 impl RankScan {
@@ -81,6 +83,12 @@ impl RankScan {
                 }
                 Found::Void(Void { from, to, crossed: CROSSED })
             }
+            WantedRanks::Whole => {
+                let members_max = usize::try_from(local.ranks.whole_members_max() * 2).unwrap_or(usize::MAX);
+                let all = scan(Direction::Forward, ScanLimit::NONE)?;
+                let members = keys(all, members_max, local.ranks.bytes_max() / 4)?;
+                Found::Whole { members, end: self.high.clone(), members_max }
+            }
             WantedRanks::Counted { from, to } => {
                 let limit = ScanLimit { entries: ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
                 let mut counter =
@@ -92,6 +100,19 @@ impl RankScan {
             }
         })
     }
+}
+
+/// All keys of a scan; `None` if they are more or take more than allowed.
+fn keys(mut scan: Scan, count_max: usize, bytes_max: usize) -> Result<Option<Vec<Key>>> {
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    while let Scanned::Entry(key, _) = scan.step()? {
+        bytes += key.len() + size_of::<Key>();
+        if all.len() == count_max || bytes > bytes_max {
+            return Ok(None);
+        }
+        all.push(Key::from(&*key));
+    }
+    Ok(Some(all))
 }
 
 /// Counts members in buckets.

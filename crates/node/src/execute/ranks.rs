@@ -9,7 +9,9 @@ use super::view::BufferView;
 use crate::ranks::{Bucket, Key, Place, SetId, SetNow, Void, version_in};
 use kvorum_catalog::keys::shard_of;
 use kvorum_engine::Tree;
-use kvorum_model::{Anchor, ElementChanges, ElementRange, Stop, View, Visit, incarnation_of, rest_of};
+use kvorum_model::{
+    Anchor, ElementChanges, ElementRange, Stop, View, Visit, count_in, incarnation_of, rest_of,
+};
 use std::ops::ControlFlow;
 
 /// A read of so few members may be one from the end of a queue.
@@ -73,10 +75,11 @@ impl<S: Site> BufferView<'_, '_, S> {
                 // A member that was alone among deleted ones is gone: those on either side belong together again.
                 seen.voids.push(Void { from: from.into(), to: to.into(), crossed: 0 });
             }
-            if !seen.voids.is_empty()
+            if (!seen.voids.is_empty() || seen.crossed > 0)
                 && let Some(set) = set_now()
             {
                 ranks.note_voids(set, seen.voids);
+                self.check_crossed((tree, set), range, seen.crossed)?;
             }
             if let Some(cut) = seen.cut {
                 let may_be_void = match cut {
@@ -101,6 +104,24 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
+    /// Has all members of a small set read once commands have crossed many of its tombstones, as now.
+    fn check_crossed(
+        &self,
+        set: (&Tree, SetNow<'_>),
+        range: &ElementRange<'_>,
+        crossed: u64,
+    ) -> Result<(), Stop> {
+        let ranks = self.tools.ranks;
+        if crossed == 0 || !self.may_scan() || !ranks.is_worth_whole(set.1, crossed) {
+            return Ok(());
+        }
+        let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
+        match count.is_some_and(|count| count <= ranks.whole_members_max()) {
+            true => Err(self.needs_scan(set, &range.whole(), WantedRanks::Whole)),
+            false => Ok(()),
+        }
+    }
+
     /// How many members a range has, with the changes of the commands before.
     pub(super) fn count_stored(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
         let before = self.count_in_tree(range)?;
@@ -117,6 +138,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(0) };
         let Some(set) = self.set_now(tree, range) else { return self.count_each(range) };
         let ranks = self.tools.ranks;
+        if let Some(count) = ranks.of_whole(set, (low, high), |all| all.len() as u64) {
+            return Ok(count);
+        }
         if let Some(all) = ranks.count(set) {
             let rank = |key: &[u8], open| match rest_of(key) {
                 [] => Ok(open),
@@ -222,6 +246,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };
         let Some(set) = self.set_now(tree, range) else { return Ok(None) };
+        let of_whole = self.tools.ranks.of_whole(set, range.whole().bounds(), |mut all| {
+            let rank = usize::try_from(rank).unwrap_or(usize::MAX).min(all.len().saturating_sub(1));
+            all.nth(rank).map(|key| (rest_of(key).into(), rank as u64))
+        });
+        if let Some(anchor) = of_whole {
+            return Ok(anchor);
+        }
         match self.tools.ranks.of_rank(set, rank) {
             Some(mut place) => {
                 let mut bucket = self.bucket((tree, set), range, &place)?;

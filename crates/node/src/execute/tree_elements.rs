@@ -29,6 +29,11 @@ impl WantedElements {
         self.high.is_some() && self.limit > SHORT_MAX && !is_by_score(&self.low)
     }
 
+    /// Whether they are of this collection.
+    pub(crate) fn is_of(&self, namespace: NamespaceId, owner: &[u8]) -> bool {
+        self.namespace == namespace && self.owner == owner
+    }
+
     pub(super) fn one(namespace: NamespaceId, key: &ElementKey<'_>) -> WantedElements {
         let (owner, low) = (key.owner().to_vec(), key.tree_key().into());
         WantedElements { namespace, owner, low, high: None, is_backward: false, limit: 1 }

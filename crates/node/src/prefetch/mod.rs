@@ -90,6 +90,8 @@ pub struct Fetched {
     keys: Vec<FetchedKey>,
     /// Elements of expanded collections.
     elements: Vec<FetchedElements>,
+    /// How often elements were of no use, as their collection was written meanwhile.
+    pub(crate) lost_reads: u32,
     /// How often sorted sets were scanned for the request.
     pub(crate) rank_scans: usize,
     /// The same of windows of a set.
@@ -226,6 +228,7 @@ impl Fetched {
         static NONE: Fetched = Fetched {
             keys: Vec::new(),
             elements: Vec::new(),
+            lost_reads: 0,
             rank_scans: 0,
             window_scans: 0,
             latched: false,
@@ -306,6 +309,19 @@ impl Fetched {
         self.elements.iter().find(|found| found.wanted == *wanted)
     }
 
+    /// The mark of the elements that were fetched of a collection: all have the same.
+    pub(crate) fn mark_of_elements(&self, namespace: NamespaceId, owner: &[u8]) -> Option<u64> {
+        self.elements.iter().find(|found| found.wanted.is_of(namespace, owner))?.mark
+    }
+
+    /// Drops the elements of a collection that has been written since they were read.
+    fn forget_outdated(&mut self, wanted: &WantedElements, mark: Option<u64>) {
+        let before = self.elements.len();
+        self.elements
+            .retain(|found| found.mark == mark || !found.wanted.is_of(wanted.namespace, &wanted.owner));
+        self.lost_reads += u32::from(self.elements.len() < before);
+    }
+
     fn read_elements(
         &mut self,
         local: &LocalStore,
@@ -313,6 +329,9 @@ impl Fetched {
         goes_on: &mut dyn FnMut(u64) -> bool,
     ) -> Result<()> {
         self.latched = true;
+        for (wanted, (_, interest)) in &all {
+            self.forget_outdated(wanted, interest.as_ref().map(|interest| interest.mark));
+        }
         let (mut bytes, bytes_max) = (self.value_bytes(), local.limits.reply_bytes_max);
         let mut is_given_up = false;
         for (wanted, (tree, interest)) in all {
@@ -329,7 +348,10 @@ impl Fetched {
                 Some(interest) => interest.in_turn(goes_on, read),
                 None => Some(read(goes_on)),
             };
-            let Some(entries) = entries.transpose()? else { continue };
+            let Some(entries) = entries.transpose()? else {
+                self.lost_reads += 1;
+                continue;
+            };
             if bytes > bytes_max {
                 self.elements.clear();
                 return Err(Error::TooLarge(format!(

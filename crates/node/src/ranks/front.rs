@@ -1,8 +1,10 @@
 //! The first members of a sorted set that is popped like a queue. They are read some at a time, and writers take them along: most pops scan nothing.
+//!
+//! Of a small set whose members move a lot, as those of a leaderboard do, these are all members: no command crosses the tombstones between them.
 
 use super::buckets::Key;
 use kvorum_model::is_named_by_key;
-use std::collections::VecDeque;
+use std::collections::{VecDeque, vec_deque};
 
 /// Members that are known at most.
 const MEMBERS_MAX: usize = 256;
@@ -17,9 +19,31 @@ pub(super) struct Front {
     /// Empty while nothing is known.
     end: Key,
     key_bytes: usize,
+    /// Set while these are all members: how many they may become.
+    whole_max: Option<usize>,
 }
 
 impl Front {
+    /// All members of a set, none of whose keys can reach `end`. Only the first ones are kept once they are more than `members_max`.
+    pub(super) fn whole(members: Vec<Key>, end: Key, members_max: usize) -> Front {
+        let mut front = Front { whole_max: Some(members_max), ..Front::default() };
+        front.extend(members, end);
+        front
+    }
+
+    /// Whether all members are known.
+    pub(super) fn is_whole(&self) -> bool {
+        self.whole_max.is_some()
+    }
+
+    /// The members of a range; `None`: not all members of the set are known.
+    pub(super) fn all_of(&self, (low, high): (&[u8], &[u8])) -> Option<vec_deque::Iter<'_, Key>> {
+        self.is_whole().then(|| {
+            let from = self.place(low);
+            self.members.range(from..self.place(high).max(from))
+        })
+    }
+
     /// What it takes in memory.
     pub(super) fn bytes(&self) -> usize {
         self.key_bytes + self.end.len() + self.members.len() * MEMBER_BYTES
@@ -72,7 +96,11 @@ impl Front {
             (false, true) => {
                 self.key_bytes += key.len();
                 self.members.insert(at, key.into());
-                self.end_before(if is_named_by_key(key) { MEMBERS_MAX } else { at });
+                if !is_named_by_key(key) {
+                    self.end_before(at.min(MEMBERS_MAX));
+                } else if self.members.len() > self.whole_max.unwrap_or(MEMBERS_MAX) {
+                    self.end_before(MEMBERS_MAX);
+                }
             }
             _ => {}
         }
@@ -85,6 +113,9 @@ impl Front {
         {
             self.key_bytes -= last.len();
             self.end = last;
+        }
+        if self.whole_max.take().is_some() {
+            self.members.shrink_to_fit();
         }
     }
 }

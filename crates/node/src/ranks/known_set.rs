@@ -28,6 +28,9 @@ pub(super) struct KnownSet {
     pub(super) buckets: Option<Buckets>,
     /// Set while a scan reads an earlier state.
     log: Option<Log>,
+    /// Tombstones that commands have crossed since all members were asked for, and how often they were.
+    crossed: u64,
+    whole_asks: u32,
     /// When it was used last.
     pub(super) used: u64,
 }
@@ -53,6 +56,8 @@ pub(crate) enum Scanned {
     Void(Void),
     /// All members from the first key on, up to but not including the second.
     Counted { from: Key, to: Option<Key>, buckets: Vec<Bucket>, every: u64, last: Option<Key> },
+    /// All members of the set, a key behind any that it can have, and how many may be kept. No members: they can't be.
+    Whole { members: Option<Vec<Key>>, end: Key, members_max: usize },
 }
 
 impl Log {
@@ -107,6 +112,17 @@ impl KnownSet {
         self.buckets.as_mut().is_some_and(|buckets| buckets.thin_out(every_max))
     }
 
+    /// Notes tombstones that were crossed. Answers whether it is time to ask for all members: after `first` of them, then after twice as many each time, as
+    /// that may be of no use.
+    pub(super) fn is_worth_whole(&mut self, crossed: u64, first: u64) -> bool {
+        self.crossed += crossed;
+        let is_worth = self.crossed.unbounded_shr(self.whole_asks) >= first;
+        if is_worth {
+            (self.crossed, self.whole_asks) = (0, self.whole_asks + 1);
+        }
+        is_worth
+    }
+
     /// From now on changes are kept, for a scan that reads a later state than this one.
     pub(super) fn begin_log(&mut self) {
         self.log.get_or_insert_default();
@@ -125,6 +141,14 @@ impl KnownSet {
             Scanned::Void(void) => {
                 self.voids.add(void);
                 log.added_since(version).for_each(|key| self.voids.fill(&key));
+            }
+            Scanned::Whole { members: None, .. } => {}
+            Scanned::Whole { members: Some(members), end, members_max } => {
+                self.front = Front::whole(members, end, members_max);
+                log.since(version).for_each(|change| self.front.change(&change.key, change.is_added));
+                if self.front.is_whole() {
+                    (self.buckets, self.last, self.voids) = Default::default();
+                }
             }
             Scanned::Counted { from, to, buckets, every, last } => {
                 let mut counted = Buckets::new(buckets, every);

@@ -1,7 +1,7 @@
 //! What a node remembers of large sorted sets, so that their commands need not read what is not asked for:
 //!
 //! - the **boundary cache**: the first members, and places without any. Reads leave out the tombstones of everything that was popped
-//!   there, which are crossed once.
+//!   there, which are crossed once. Of a small set with many tombstones the first members are all of them.
 //! - the **rank index**: members with their ranks, all of them as long as there is memory for it. `ZRANK`, `ZCOUNT` and `ZRANGE` deep inside begin at the
 //!   next one.
 //!
@@ -25,11 +25,17 @@ use known_set::KnownSet;
 use kvorum_engine::{TreeId, Version};
 use kvorum_model::Incarnation;
 use parking_lot::Mutex;
+use std::collections::vec_deque;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// A part of the memory setting, at most.
 const MEMORY_PART: u64 = 64;
+
+/// All members are known of sets with up to so many times [`RankSettings::every`], and stay so up to twice as many …
+const WHOLE_EVERY_MAX: u64 = 16;
+/// … once commands have crossed so many times that in tombstones.
+const WHOLE_CROSSED_EVERY_MIN: u64 = 8;
 
 /// What is remembered of large sorted sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -203,17 +209,43 @@ impl Ranks {
         found.unwrap_or_else(|| Some((low.into(), high.into())))
     }
 
-    /// Shows the first so many members of a range, if they are known, and answers whether they are. `each` must not ask for anything here.
+    /// Shows the first so many members of a range, or the last ones, if they are known, and answers whether they are. `each` must not ask for anything here.
     pub(crate) fn visit_front(
         &self,
         set: SetNow<'_>,
-        range: (&[u8], &[u8]),
+        (range, is_backward): ((&[u8], &[u8]), bool),
         count: usize,
-        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
+        if is_backward {
+            return self
+                .of_whole(set, range, |all| all.rev().take(count).try_for_each(|key| each(key)))
+                .is_some();
+        }
         let visit =
             |known: &mut KnownSet| Some(known.front.of(range, count).map(|mut all| all.try_for_each(each)));
         self.with(set, false, visit).flatten().is_some()
+    }
+
+    /// Looks at the members of a range; `None`: not all members of the set are known. `look` must not ask for anything here.
+    pub(crate) fn of_whole<T>(
+        &self,
+        set: SetNow<'_>,
+        range: (&[u8], &[u8]),
+        look: impl FnOnce(vec_deque::Iter<'_, Key>) -> T,
+    ) -> Option<T> {
+        self.with(set, false, |known| Some(known.front.all_of(range).map(look))).flatten()
+    }
+
+    /// Of sets with more members than this not all become known.
+    pub(crate) fn whole_members_max(&self) -> u64 {
+        self.every * WHOLE_EVERY_MAX
+    }
+
+    /// A command has crossed so many tombstones of a set. Answers whether all its members should become known.
+    pub(crate) fn is_worth_whole(&self, set: SetNow<'_>, crossed: u64) -> bool {
+        let first = self.every * WHOLE_CROSSED_EVERY_MIN;
+        self.with(set, true, |known| Some(known.is_worth_whole(crossed, first))) == Some(true)
     }
 
     /// The key before which all members are known, empty if none is; `None`: the set is not known, or enough of its members are.

@@ -160,3 +160,28 @@ fn clients_that_pop_a_thinned_set_share_what_they_wait_for() {
     }
     assert!((1..popped.len() / 5).contains(&waits), "{waits} waits");
 }
+
+// What was read for a command is of no use once the collection is written. One that needed many elements of a busy one read them again for ever.
+#[test]
+fn a_long_command_ends_although_its_collection_is_written_during_each_read() {
+    for (words, writes) in [("SINTERCARD 1 s", 1), ("SINTERCARD 1 s", 3), ("SUNIONSTORE t s", 1)] {
+        let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
+        let (mut side, mut session) = (Side::with_memory(1 << 30), Session::new());
+        fill(&mut side, 20);
+        let (mut members, mut reads) = (20_000, 0);
+        let reply = loop {
+            match side.begin(&mut session, &words) {
+                Ok(reply) => break reply,
+                Err(prefetch) => session.resume(prefetch.run()),
+            }
+            reads += 1;
+            assert!(reads <= 3, "{writes} thousand writes during each");
+            for _ in 0..writes {
+                let new: Vec<_> = (members..members + 1_000).map(|number| format!("m{number:06}")).collect();
+                side.run(&format!("SADD s {}", new.join(" ")));
+                members += 1_000;
+            }
+        };
+        assert_eq!(reply, Reply::count(members));
+    }
+}

@@ -141,3 +141,39 @@ fn pops_take_the_first_members_from_memory_whatever_is_added_and_removed_among_t
     }
     assert!(scans < pops / 8, "{scans} scans for {pops} pops");
 }
+
+// A set too small for the rank index was counted for each rank, across a tombstone for each change of a score.
+#[test]
+fn a_leaderboard_is_read_without_crossing_the_former_scores() {
+    let (mut side, mut dice) = (Side::new(), fastrand::Rng::with_seed(2));
+    add(&mut side, 0..600);
+    let mut members: Vec<_> = (0..600).map(|number| (number, format!("m{number:06}"))).collect();
+    for round in 0..1_500 {
+        for _ in 0..8 {
+            let (more, (score, name)) = (dice.i32(-50..99), &mut members[dice.usize(..600)]);
+            *score += more;
+            side.run(&format!("ZINCRBY q {more} {name}"));
+        }
+        members.sort();
+        let names = |ranks: &mut dyn Iterator<Item = usize>| {
+            Reply::Array(ranks.map(|rank| Reply::bulk(members[rank].1.clone())).collect())
+        };
+        let rank = dice.usize(..590);
+        let below = members.partition_point(|(score, _)| *score < 700);
+        for (line, reply) in [
+            (format!("ZREVRANK q {}", members[rank].1), Reply::count(599 - rank)),
+            (format!("ZRANGE q {rank} {}", rank + 4), names(&mut (rank..rank + 5))),
+            ("ZREVRANGE q 0 9".into(), names(&mut (590..600).rev())),
+            ("ZCOUNT q -inf (700".into(), Reply::count(below)),
+        ] {
+            let (found, looked_at) = side.counted(&line);
+            assert_eq!(found, reply, "{line}");
+            assert!(round < 1_000 || looked_at == 0, "{line} looks at {looked_at} entries in round {round}");
+        }
+    }
+    // A long name is in the value of its entry, which is not remembered.
+    let long = "n".repeat(300);
+    side.run(&format!("ZADD q 99999 {long}"));
+    assert_eq!(side.run("ZREVRANGE q 0 0"), Reply::Array(vec![Reply::bulk(long.clone())]));
+    assert_eq!(side.run(&format!("ZRANK q {long}")), Reply::Integer(600));
+}
