@@ -226,6 +226,9 @@ fn the_older_versions_of_a_key_are_left_out() {
             let expected: Vec<_> = (0..high).map(|i| tree.get(&key(i), &view).expect("read")).collect();
             let scan = || tree.scan(..&end[..], &view, Direction::Forward, ENTRIES).expect("a scan");
             assert_eq!(rest(&mut scan()), ((0..high).collect(), Scanned::End), "within its limit");
+            let last = key(high - 1);
+            let to_last = tree.range(..=&last[..], &view, Direction::Forward).expect("a range");
+            assert_eq!(to_last.count(), expected.len());
             let mut seen = Vec::new();
             let visited = scan().visit(100, &mut |_, found| {
                 seen.push(Some(found));

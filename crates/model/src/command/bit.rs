@@ -4,16 +4,21 @@ use super::access::{RO_ACCESS, RW_ACCESS_UPDATE};
 use super::part::STRING_BYTES_MAX;
 use crate::args::Args;
 use crate::context::Context;
+use crate::element::Text;
 use crate::error::{ErrorReply, Stop};
 use crate::number;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
+use bytes::Bytes;
 use std::ops::Range;
 
 /// Bits of the longest string.
 pub(super) const STRING_BITS_MAX: u64 = 8 * STRING_BYTES_MAX as u64;
+
+/// A search looks at so many bits first, and at four times as many in each further step: they may have to be read from the disk.
+const SEARCHED_FIRST_BITS: u64 = 1 << 15;
 
 const START: Argument = Argument::integer("start");
 const END: Argument = Argument::integer("end");
@@ -148,14 +153,27 @@ fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
         }
         _ => return Err(ErrorReply::syntax().into()),
     };
-    let value = context.string(args.at(1))?.map(|record| record.value).unwrap_or_default();
+    let text = context.text(args.at(1))?;
     let range = match asked {
-        None => Unit::Bytes.range(value.len(), 0, -1),
+        None => Unit::Bytes.range(text.length, 0, -1),
         // Both may lie before the first byte, which is no reason to count that one.
         Some((start, end, _)) if start < 0 && end < 0 && start > end => None,
-        Some((start, end, unit)) => unit.range(value.len(), start, end),
+        Some((start, end, unit)) => unit.range(text.length, start, end),
     };
-    Ok(Reply::Integer(range.map_or(0, |range| count(&value, range))))
+    let Some(range) = range else { return Ok(Reply::Integer(0)) };
+    let (bytes, range) = bytes_with(context, (args.at(1), &text), range)?;
+    Ok(Reply::Integer(count(&bytes, range)))
+}
+
+/// The bytes that some bits of a string are in, and where the bits are in these.
+fn bytes_with(
+    context: &Context<'_, '_>,
+    (key, text): (&[u8], &Text),
+    bits: Range<u64>,
+) -> Result<(Bytes, Range<u64>), Stop> {
+    let bytes = context.text_part(key, text, byte_of(bits.start)..byte_of(bits.end - 1) + 1)?;
+    let before = bits.start / 8 * 8;
+    Ok((bytes, bits.start - before..bits.end - before))
 }
 
 /// How many bits of a range are set.
@@ -185,17 +203,24 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         }
         _ => return Err(ErrorReply::syntax().into()),
     };
-    let Some(record) = context.string(args.at(1))? else {
+    let text = context.text(args.at(1))?;
+    if !text.exists() {
         return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
-    };
-    let value = record.value;
-    let Some(range) = unit.range(value.len(), start, end.unwrap_or(-1)) else {
+    }
+    let Some(mut left) = unit.range(text.length, start, end.unwrap_or(-1)) else {
         return Ok(Reply::Integer(-1));
     };
-    let found = first(&value, wanted, range).and_then(|at| i64::try_from(at).ok());
+    let mut step = SEARCHED_FIRST_BITS;
+    while !left.is_empty() {
+        let part = left.start..left.end.min(left.start + step);
+        let (bytes, range) = bytes_with(context, (args.at(1), &text), part.clone())?;
+        if let Some(at) = first(&bytes, wanted, range) {
+            return Ok(Reply::Integer((part.start / 8 * 8 + at).cast_signed()));
+        }
+        (left.start, step) = (part.end, step * 4);
+    }
     // Behind a value whose end the client did not name, there are clear bits.
-    let behind = if wanted || end.is_some() { -1 } else { 8 * i64::try_from(value.len()).unwrap_or(0) };
-    Ok(Reply::Integer(found.unwrap_or(behind)))
+    Ok(Reply::Integer(if wanted || end.is_some() { -1 } else { 8 * i64::try_from(text.length).unwrap_or(0) }))
 }
 
 /// The first bit of a range that is as wanted.

@@ -263,6 +263,12 @@ fn bitfield_ro<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
 }
 
 fn read(context: &Context<'_, '_>, key: &[u8], operations: &[Operation]) -> Result<Reply, Stop> {
-    let value = context.string(key)?.map(|record| record.value).unwrap_or_default();
-    Ok(Reply::Array(operations.iter().map(|each| Reply::Integer(each.read(&value))).collect()))
+    let text = context.text(key)?;
+    let read = |each: &Operation| {
+        let window = context.text_part(key, &text, byte_of(each.at)..byte_of(each.at) + WINDOW_BYTES)?;
+        Ok(Reply::Integer(Operation { at: each.at % 8, ..*each }.read(&window)))
+    };
+    // All are tried: the view notes what it lacks, to be read together.
+    let replies: Vec<Result<_, Stop>> = operations.iter().map(read).collect();
+    Ok(Reply::Array(replies.into_iter().collect::<Result<_, _>>()?))
 }

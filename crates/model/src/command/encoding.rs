@@ -49,6 +49,16 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
     match record.tag {
         TAG_STRING => Ok(of_string(&record.value)),
         tag @ (TAG_HASH | TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
+            let (size_max, beyond) = match tag {
+                TAG_HASH => (FIELDS_MAX, "hashtable"),
+                TAG_SET => (INTEGERS_MAX, "hashtable"),
+                TAG_SORTED_SET => (MEMBERS_MAX, "skiplist"),
+                // Each element takes a byte at least.
+                _ => (LIST_BYTES_MAX, "quicklist"),
+            };
+            if context.size(key, tag)?.0 > size_max {
+                return Ok(beyond);
+            }
             Ok(of_collection(&context.elements_of(key, record)?, tag))
         }
         TAG_PAGED => Ok("raw"),

@@ -129,8 +129,26 @@ impl<'r> ElementChanges<'r> {
         shard: u16,
         incarnation: Incarnation,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
+        self.in_spaces(shard, incarnation, (Space::SCORES, Space::SCORES))
+    }
+
+    /// The same of the pending entries of a stream.
+    pub fn pending(
+        &self,
+        shard: u16,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
+        self.in_spaces(shard, incarnation, (Space::PENDING, Space::PENDING_BY_CONSUMER))
+    }
+
+    fn in_spaces(
+        &self,
+        shard: u16,
+        incarnation: Incarnation,
+        (first, last): (Space, Space),
+    ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
         let key = |space| in_shard(shard, &first_key(incarnation, space));
-        let (low, high) = (key(Space::SCORES), key(Space(Space::SCORES.0 + 1)));
+        let (low, high) = (key(first), key(Space(last.0 + 1)));
         let found: SmallVec<[_; 4]> = self.range(&low, &high).collect();
         found.into_iter().map(|(key, change)| (tree_key(key), change))
     }

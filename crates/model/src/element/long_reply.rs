@@ -101,7 +101,7 @@ impl Context<'_, '_> {
                 Some(range) => (range, *is_reversed, *skip, *count),
                 None => return Ok(None),
             },
-            Part::Named(_) | Part::Random(_) => return Ok(None),
+            Part::Named(_) | Part::Random(_) | Part::AllScores(_) => return Ok(None),
         };
         let range = if is_reversed { range.backward() } else { range };
         let count = match part {

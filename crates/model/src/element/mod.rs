@@ -19,6 +19,7 @@ mod list;
 mod long_reply;
 mod members;
 mod name;
+mod operands;
 mod pages;
 mod part;
 mod range;
@@ -35,6 +36,8 @@ pub(crate) use list::{End, List};
 pub(crate) use long_reply::Told;
 pub use long_reply::{LongReply, LongReplyFn};
 pub use name::is_named_by_key;
+pub(crate) use operands::{Operand, Within};
+pub(crate) use pages::Text;
 pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
 pub(crate) use part::{POPPED_APART_MAX, Part, ScoreRange};
@@ -121,6 +124,10 @@ impl Space {
     pub(crate) const MEMBERS: Space = Space(b'M');
     /// Members of a sorted set, by score.
     pub(crate) const SCORES: Space = Space(b'Z');
+    /// Pending entries of a stream's groups, by id.
+    pub(crate) const PENDING: Space = Space(b'P');
+    /// The same by consumer. It is the next space.
+    pub(crate) const PENDING_BY_CONSUMER: Space = Space(b'Q');
 }
 
 /// The key of one element: where it is stored.
@@ -294,6 +301,13 @@ impl<'k> ElementRange<'k> {
     /// Whether it is one of members of a sorted set by score.
     pub fn is_by_score(&self) -> bool {
         is_by_score(&self.low)
+    }
+
+    /// Whether it is one of pending entries of a stream.
+    pub fn is_pending(&self) -> bool {
+        self.low
+            .get(REST - 1)
+            .is_some_and(|space| [Space::PENDING.0, Space::PENDING_BY_CONSUMER.0].contains(space))
     }
 
     /// The user key of the collection: its shard stores the elements.

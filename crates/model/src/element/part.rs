@@ -41,7 +41,9 @@ pub(crate) enum Part<'p> {
     Ranks { start: i64, stop: i64, is_reversed: bool },
     /// Members of a sorted set, by score.
     Scores { scores: ScoreRange, is_reversed: bool, skip: usize, count: usize },
-    /// The same by name, if all scores are equal; otherwise all members.
+    /// All members of a sorted set that are in one of these ranges, which are apart from each other.
+    AllScores(&'p [ScoreRange]),
+    /// Members of a sorted set by name, if all scores are equal; otherwise all members.
     Names { names: NameRange<'p>, is_reversed: bool, skip: usize, count: usize },
 }
 
@@ -91,6 +93,7 @@ impl<'r> Context<'_, 'r> {
                 let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
                 self.selected(&members, members.of_scores(*scores), selection, all.count)?
             }
+            Part::AllScores(ranges) => self.of_all_scores(&members, ranges)?,
             Part::Names { names, is_reversed, skip, count } => match self.of_names(&members, names)? {
                 Some(range) => {
                     let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
@@ -293,13 +296,19 @@ impl<'r> Context<'_, 'r> {
         if is_damaged {
             return Err(damaged(members.key, "is damaged"));
         }
-        if bytes > bytes_max {
-            let text = format!(
-                "ERR the command reads more than {bytes_max} bytes of elements (a quarter of memory)"
-            );
-            return Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge).into());
-        }
+        self.check_read(bytes)?;
         Ok(found)
+    }
+
+    /// An error if a command has read more bytes of elements than it may.
+    pub(super) fn check_read(&self, bytes: u64) -> Result<(), ErrorReply> {
+        let bytes_max = self.reply_bytes_max();
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        let text =
+            format!("ERR the command reads more than {bytes_max} bytes of elements (a quarter of memory)");
+        Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge))
     }
 
     /// Stores what has become of a part, of which the command has read `old`.

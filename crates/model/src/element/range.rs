@@ -93,6 +93,28 @@ impl Context<'_, '_> {
         }))
     }
 
+    /// The members in all of these ranges.
+    pub(super) fn of_all_scores(
+        &self,
+        members: &Members<'_>,
+        ranges: &[ScoreRange],
+    ) -> Result<Vec<Member>, Stop> {
+        let (mut found, mut bytes, mut is_cold) = (Vec::new(), 0, false);
+        for scores in ranges {
+            match self.members(members, &members.of_scores(*scores), 0, usize::MAX) {
+                // The view notes all that it lacks, to be read together.
+                Err(Stop::WouldRead) => is_cold = true,
+                more => {
+                    let more = more?;
+                    bytes += more.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
+                    self.check_read(bytes)?;
+                    found.extend(more);
+                }
+            }
+        }
+        if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
+    }
+
     /// Some members of a range in a set of so many.
     pub(super) fn selected(
         &self,

@@ -5,7 +5,7 @@ use super::members::{Members, Shape};
 use super::{ElementKey, ElementRange, Expanded, Space, pages_of};
 use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
-use crate::error::{ErrorReply, Stop};
+use crate::error::Stop;
 use crate::packed::{Packed, Packer};
 use crate::view::{Record, TAG_LIST, TAG_PAGED, TAG_STRING, gone_since};
 use bytes::Bytes;
@@ -49,12 +49,7 @@ impl<'r> Context<'_, 'r> {
                 if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
-        if bytes > bytes_max {
-            let text = format!(
-                "ERR the command reads more than {bytes_max} bytes of elements (a quarter of memory)"
-            );
-            return Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge).into());
-        }
+        self.check_read(bytes)?;
         if packer.len() as u64 != all.count {
             return Err(damaged(key, "has lost elements"));
         }

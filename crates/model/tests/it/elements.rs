@@ -6,7 +6,7 @@ use kvorum_model::{
     ELEMENT_KIND, ElementChanges, ElementKey, ElementRange, Incarnation, PURGE_KIND, Record, Stop, TAG_PAGED,
     TAG_STRING, Value, Visit, covered, incarnation_of, rest_of,
 };
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The entries beside those of users' keys.
@@ -17,6 +17,8 @@ pub(crate) struct Elements {
     read: RefCell<BTreeSet<Vec<u8>>>,
     /// What the next look misses in memory.
     cold: RefCell<BTreeSet<Vec<u8>>>,
+    /// How many entries were asked for or shown.
+    pub(crate) looked_at: Cell<usize>,
 }
 
 impl Elements {
@@ -27,6 +29,7 @@ impl Elements {
 
     pub(crate) fn get(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         self.look(key.tree_key())?;
+        self.looked_at.update(|count| count + 1);
         Ok(self.entries.get(key.tree_key()).cloned())
     }
 
@@ -39,6 +42,7 @@ impl Elements {
         let found = self.entries.range(low.to_vec()..high.to_vec());
         let found: Vec<_> = if range.is_backward() { found.rev().collect() } else { found.collect() };
         for (key, value) in found.into_iter().take(range.elements_max()) {
+            self.looked_at.update(|count| count + 1);
             if each(rest_of(key), value).is_break() {
                 break;
             }

@@ -281,3 +281,68 @@ fn what_was_packed_by_an_earlier_release_is_read_and_expanded_when_it_is_written
     assert_eq!(store.run(&borrowed(&push)).reply, Reply::Integer(3_999));
     assert_eq!(store.run(&borrowed(&words("RPOP a"))).reply, Reply::Bulk(vec![b'y'; 1_000].into()));
 }
+
+/// Sets of 3,000 members and of three, as many places, and a string of a megabyte.
+fn large_and_small(limits: Option<PackedLimits>) -> Store {
+    let (mut store, mut dice) = (Store::packing(limits), fastrand::Rng::with_seed(8));
+    let all = |each: &mut dyn FnMut(usize) -> String| (0..3_000).map(each).collect::<Vec<_>>().join(" ");
+    for line in [
+        format!("SADD s {}", all(&mut |at| format!("m{at}"))),
+        format!("ZADD z {}", all(&mut |at| format!("0.{at}1 m{at}"))),
+        format!("GEOADD g {}", all(&mut |at| format!("{} {} m{at}", 9.0 + dice.f64(), 49.0 + dice.f64()))),
+        "GEOADD g 180 3 east -179.999 3 west".into(),
+        "SADD t m7 m2999 other".into(),
+        "ZADD y 0.1 m7 0.7 m8 3 other".into(),
+        format!("SET b {}", "b".repeat(1 << 20)),
+        "SETRANGE b 9000 \0\0\x7f\x7f".into(),
+        format!("SETRANGE b 0 {}", "\0".repeat(5_000)),
+    ] {
+        assert!(!store.run(&borrowed(&words(&line))).reply.is_error());
+    }
+    store
+}
+
+// Each of these read all elements of its keys.
+#[test]
+fn commands_that_concern_few_elements_read_few() {
+    let (mut packed, mut expanded) = (large_and_small(None), large_and_small(LIMITS[3]));
+    let sorted = |reply: Reply| match reply {
+        Reply::Set(all) => format!("{:?}", all.iter().map(show).collect::<BTreeSet<_>>()),
+        other => show(&other),
+    };
+    for line in [
+        "SINTER s t",
+        "SINTER s none",
+        "SINTERCARD 3 s t s",
+        "SDIFF t s",
+        "ZINTER 3 z y s WEIGHTS 3 1e16 0.3 WITHSCORES",
+        "ZDIFF 2 y z WITHSCORES",
+        "ZINTERCARD 2 z t",
+        "OBJECT ENCODING s",
+        "OBJECT ENCODING z",
+        "GEOSEARCH g FROMLONLAT 9.5 49.5 BYRADIUS 2 km WITHDIST",
+        "GEOSEARCH g FROMMEMBER m9 BYBOX 3 4 km COUNT 2 ANY",
+        "GEOSEARCH g FROMMEMBER none BYBOX 3 4 km",
+        "GEORADIUSBYMEMBER g west 1 km",
+        "BITCOUNT b 71990 72030 BIT",
+        "BITPOS b 1",
+        "BITPOS b 1 72003 -1 BIT",
+        "BITFIELD_RO b GET i63 16381 GET u8 72013 GET u9 8388603",
+        // Each destination is a source, of which a part was read.
+        "GEOSEARCHSTORE g g FROMMEMBER m9 BYRADIUS 2 km",
+        "ZRANGE g 0 -1 WITHSCORES",
+        "ZINTERSTORE z 2 y z",
+        "ZRANGE z 0 -1 WITHSCORES",
+        "SDIFFSTORE s t s",
+        "SMEMBERS s",
+    ] {
+        let line = words(line);
+        expanded.take_looked_at();
+        let found = sorted(expanded.run(&borrowed(&line)).reply);
+        assert_eq!(found, sorted(packed.run(&borrowed(&line)).reply));
+        // The store evaluates a command several times.
+        let looked_at = expanded.take_looked_at();
+        assert!(looked_at < 400, "{}: {looked_at} entries", String::from_utf8_lossy(&line[0]));
+    }
+    assert_eq!(expanded.orphans(), 0);
+}

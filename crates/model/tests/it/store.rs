@@ -91,6 +91,11 @@ impl Store {
         Store { limits, now_ms: 1_000_000, ..Store::default() }
     }
 
+    /// How many entries of elements were looked at since the last call.
+    pub(crate) fn take_looked_at(&self) -> usize {
+        self.elements.looked_at.take()
+    }
+
     /// Puts a record in place, of whatever type.
     pub(crate) fn plant(&mut self, key: &[u8], record: Record) {
         self.keys.insert(key.to_vec(), record);

@@ -128,8 +128,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(super) fn visit_tree(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(()) };
-        if range.is_by_score() {
-            return self.visit_by_score(tree, range, each);
+        if has_voids(range) {
+            return self.visit_between_voids(tree, range, each);
         }
         match self.visit_entries(tree, range, each)?.cut {
             None => Ok(()),
@@ -207,6 +207,11 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 }
 
+/// Whether it is remembered where such a range has no elements.
+fn has_voids(range: &ElementRange<'_>) -> bool {
+    range.is_by_score() || range.is_pending()
+}
+
 /// Elements of a range on their way from a tree to a visitor.
 struct Passing<'p, 'k> {
     range: &'p ElementRange<'k>,
@@ -218,7 +223,7 @@ struct Passing<'p, 'k> {
     bytes: u64,
     /// Deleted elements since the last one that was there.
     crossed: u64,
-    /// The key of that one, in a range of members by score: of others it does not matter where there are none.
+    /// The key of that one, in a range with voids: of others it does not matter where there are none.
     last: Option<Vec<u8>>,
 }
 
@@ -229,7 +234,7 @@ impl Passing<'_, '_> {
 
     fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {
         self.end_void(Some(key));
-        if self.range.is_by_score() {
+        if has_voids(self.range) {
             let last = self.last.get_or_insert_default();
             last.clear();
             last.extend_from_slice(key);
@@ -248,7 +253,7 @@ impl Passing<'_, '_> {
 
     /// Notes where there was nothing but deleted elements, up to `next` or the end of the range.
     fn end_void(&mut self, next: Option<&[u8]>) {
-        if self.crossed == 0 || !self.range.is_by_score() {
+        if self.crossed == 0 || !has_voids(self.range) {
             return;
         }
         let ((low, high), last) = (self.range.bounds(), self.last.as_deref());

@@ -51,8 +51,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.fetched.rank_scans < RANK_SCANS_MAX
     }
 
-    /// Visits members by score in a tree, except where it is known that there are none: deleted ones are crossed once, not by every reader.
-    pub(super) fn visit_by_score(
+    /// Visits members by score or pending entries in a tree, except where it is known that there are none: deleted ones are crossed once, not by every reader.
+    pub(super) fn visit_between_voids(
         &self,
         tree: &Tree,
         range: &ElementRange<'_>,
@@ -112,7 +112,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         crossed: u64,
     ) -> Result<(), Stop> {
         let ranks = self.tools.ranks;
-        if crossed == 0 || !self.may_scan() || !ranks.is_worth_whole(set.1, crossed) {
+        if crossed == 0 || !range.is_by_score() || !self.may_scan() || !ranks.is_worth_whole(set.1, crossed) {
             return Ok(());
         }
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
@@ -136,7 +136,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(0) };
-        let Some(set) = self.set_now(tree, range) else { return self.count_each(range) };
+        let set = self.set_now(tree, range).filter(|_| range.is_by_score());
+        let Some(set) = set else { return self.count_each(range) };
         let ranks = self.tools.ranks;
         if let Some(count) = ranks.of_whole(set, (low, high), |all| all.len() as u64) {
             return Ok(count);

@@ -7,7 +7,7 @@ use kvorum_model::{ElementChange, ElementKey, ElementRange, TreeKey, is_by_score
 use kvorum_replica::WriteSet;
 
 /// Elements that a command needs: those between two tree keys, or a single one.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WantedElements {
     pub(crate) namespace: NamespaceId,
     /// The user key of their collection.
@@ -29,9 +29,9 @@ impl WantedElements {
         self.high.is_some() && self.limit > SHORT_MAX && !is_by_score(&self.low)
     }
 
-    /// Whether they are of this collection.
-    pub(crate) fn is_of(&self, namespace: NamespaceId, owner: &[u8]) -> bool {
-        self.namespace == namespace && self.owner == owner
+    /// What they are in order of first.
+    pub(crate) fn collection(&self) -> (NamespaceId, &[u8]) {
+        (self.namespace, &self.owner)
     }
 
     pub(super) fn one(namespace: NamespaceId, key: &ElementKey<'_>) -> WantedElements {

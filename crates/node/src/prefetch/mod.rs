@@ -88,7 +88,7 @@ pub(crate) struct WantedKey {
 pub struct Fetched {
     /// In order of namespace and key.
     keys: Vec<FetchedKey>,
-    /// Elements of expanded collections.
+    /// Elements of expanded collections, in order of what was wanted: there may be one for each member of another set.
     elements: Vec<FetchedElements>,
     /// How often elements were of no use, as their collection was written meanwhile.
     pub(crate) lost_reads: u32,
@@ -306,20 +306,25 @@ impl Fetched {
 
     /// These elements, if they were fetched.
     pub(crate) fn elements(&self, wanted: &WantedElements) -> Option<&FetchedElements> {
-        self.elements.iter().find(|found| found.wanted == *wanted)
+        self.elements.get(self.elements.binary_search_by(|found| found.wanted.cmp(wanted)).ok()?)
     }
 
     /// The mark of the elements that were fetched of a collection: all have the same.
     pub(crate) fn mark_of_elements(&self, namespace: NamespaceId, owner: &[u8]) -> Option<u64> {
-        self.elements.iter().find(|found| found.wanted.is_of(namespace, owner))?.mark
+        self.first_of((namespace, owner))?.mark
+    }
+
+    fn first_of(&self, collection: (NamespaceId, &[u8])) -> Option<&FetchedElements> {
+        let at = self.elements.partition_point(|found| found.wanted.collection() < collection);
+        self.elements.get(at).filter(|found| found.wanted.collection() == collection)
     }
 
     /// Drops the elements of a collection that has been written since they were read.
-    fn forget_outdated(&mut self, wanted: &WantedElements, mark: Option<u64>) {
-        let before = self.elements.len();
-        self.elements
-            .retain(|found| found.mark == mark || !found.wanted.is_of(wanted.namespace, &wanted.owner));
-        self.lost_reads += u32::from(self.elements.len() < before);
+    fn forget_outdated(&mut self, collection: (NamespaceId, &[u8]), mark: Option<u64>) {
+        if self.first_of(collection).is_some_and(|found| found.mark != mark) {
+            self.elements.retain(|found| found.wanted.collection() != collection);
+            self.lost_reads += 1;
+        }
     }
 
     fn read_elements(
@@ -330,10 +335,10 @@ impl Fetched {
     ) -> Result<()> {
         self.latched = true;
         for (wanted, (_, interest)) in &all {
-            self.forget_outdated(wanted, interest.as_ref().map(|interest| interest.mark));
+            self.forget_outdated(wanted.collection(), interest.as_ref().map(|interest| interest.mark));
         }
         let (mut bytes, bytes_max) = (self.value_bytes(), local.limits.reply_bytes_max);
-        let mut is_given_up = false;
+        let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
         for (wanted, (tree, interest)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
             let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) else { continue };
@@ -349,7 +354,7 @@ impl Fetched {
                 None => Some(read(goes_on)),
             };
             let Some(entries) = entries.transpose()? else {
-                self.lost_reads += 1;
+                is_lost = true;
                 continue;
             };
             if bytes > bytes_max {
@@ -362,9 +367,12 @@ impl Fetched {
                 return Err(Error::Storage("the request was given up while its elements were read".into()));
             }
             let mark = interest.as_ref().map(|interest| interest.mark);
-            self.elements.retain(|former| former.wanted != wanted);
-            self.elements.push(FetchedElements { wanted, entries, mark, _interest: interest });
+            new.push(FetchedElements { wanted, entries, mark, _interest: interest });
         }
+        self.lost_reads += u32::from(is_lost);
+        self.elements.append(&mut new);
+        self.elements.sort_by(|one, other| one.wanted.cmp(&other.wanted));
+        self.elements.dedup_by(|one, other| one.wanted == other.wanted);
         Ok(())
     }
 

@@ -1,11 +1,11 @@
-//! What a batch changes in sorted sets. It is taken over once the store has taken the batch: until then the tree shows nothing of it.
+//! What a batch changes in sorted sets, and the pending entries that it adds to streams. It is taken over once the store has taken the batch: until then the tree shows nothing of it.
 //!
 //! All writes to large sets are noted, as a later command of the same buffer may be the first that something is remembered for.
 
 use super::{Ranks, SetId, SetNow};
 use kvorum_catalog::keys::with_user_key;
 use kvorum_engine::{Cached, FoundKind, Tree, Version, View};
-use kvorum_model::{Effect, ElementChanges, TAG_SORTED_SET, TreeKey, incarnation_in};
+use kvorum_model::{Effect, ElementChanges, TAG_SORTED_SET, TAG_STREAM, TreeKey, incarnation_in};
 use smallvec::SmallVec;
 
 /// Changes in the order of their versions.
@@ -44,21 +44,28 @@ impl RankChanges {
         effect: &Effect<'_>,
         (shard, elements): (u16, &ElementChanges<'_>),
     ) {
-        let Effect::Put { key, value, tag: TAG_SORTED_SET, .. } = effect else { return };
+        let Effect::Put { key, value, tag: tag @ (TAG_SORTED_SET | TAG_STREAM), .. } = effect else { return };
         let Some(incarnation) = incarnation_in(value.as_slice()).filter(|_| ranks.every().is_some()) else {
             return;
         };
-        let members = elements.by_score(shard, incarnation).filter_map(|(key, change)| {
-            let is_there = change.value.is_some();
-            (is_there != change.was_there).then(|| (key.into(), is_there))
-        });
+        let members = if *tag == TAG_STREAM {
+            // Of a stream only voids are known, to which it does not matter what goes or was there.
+            let added = elements.pending(shard, incarnation).filter(|(_, change)| change.value.is_some());
+            added.map(|(key, _)| (key.into(), true)).collect()
+        } else {
+            let changed = elements.by_score(shard, incarnation).filter_map(|(key, change)| {
+                let is_there = change.value.is_some();
+                (is_there != change.was_there).then(|| (key.into(), is_there))
+            });
+            changed.collect()
+        };
         self.0.push(SetChange {
             id: SetId { tree: tree.id(), incarnation },
             tree: tree.clone(),
             owner: key.as_slice().into(),
             before: 0,
             after: version,
-            members: members.collect(),
+            members,
         });
     }
 

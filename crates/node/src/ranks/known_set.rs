@@ -169,3 +169,29 @@ impl KnownSet {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_members_are_known_with_the_changes_since_their_scan_until_they_are_too_many() {
+        let key = |number: u16| Key::from(number.to_be_bytes());
+        let mut known = KnownSet::new(b"q", 1);
+        known.begin_log();
+        assert!(
+            known.change(2, &key(5), true)
+                && known.change(3, &key(1), false)
+                && known.change(4, &key(2), true)
+        );
+        let members = Some(vec![key(1), key(5)]);
+        assert!(known.learn(2, Scanned::Whole { members, end: key(999), members_max: 300 }));
+        let all =
+            |known: &KnownSet| Some(known.front.all_of((&key(0), &key(999)))?.cloned().collect::<Vec<_>>());
+        assert_eq!(all(&known), Some(vec![key(2), key(5)]));
+        assert!((10..308).all(|number| known.change(5, &key(number), true)));
+        assert_eq!(all(&known).map(|all| all.len()), Some(300));
+        assert!(known.change(6, &key(500), true));
+        assert_eq!(all(&known), None);
+    }
+}

@@ -5,6 +5,8 @@
 //! - the **rank index**: members with their ranks, all of them as long as there is memory for it. `ZRANK`, `ZCOUNT` and `ZRANGE` deep inside begin at the
 //!   next one.
 //!
+//! The pending entries of a stream come and go as the members of a queue do: they have places without any, too.
+//!
 //! All of it is as of one version of a set's metadata entry, which every write to the set changes. Writers take it along ([`RankChanges`]); whatever
 //! else happens to a tree (another leader has written to it, items were taken back, it was cleared) shows by another version, and the set is
 //! forgotten. A caller that asks or changes something holds the latch of the set's shard.

@@ -1,6 +1,7 @@
 //! Distances, and what is inside a circle or a box.
 
-use super::grid::Position;
+use super::grid::{LATITUDE_MAX, Position};
+use std::f64::consts::PI;
 
 /// The radius of the sphere that stands for the earth.
 const EARTH_RADIUS_METRES: f64 = 6_372_797.560856;
@@ -73,13 +74,28 @@ impl Area {
         }
     }
 
+    /// How many degrees of longitude and of latitude a position of the map that is inside differs from the centre at most.
+    pub(super) fn degrees_max(&self) -> (f64, f64) {
+        let (east, north) = self.metres_max();
+        let north = (north / EARTH_RADIUS_METRES).min(PI).to_degrees();
+        let nearest = (self.centre.latitude.abs() + north).min(LATITUDE_MAX);
+        // The haversine formula, for two positions where a degree of longitude is shortest.
+        let across = ((east / EARTH_RADIUS_METRES).min(PI) / 2.0).sin() / nearest.to_radians().cos();
+        ((2.0 * across.min(1.0).asin()).to_degrees(), north)
+    }
+
+    /// Metres from the centre to its eastern and its northern end.
+    fn metres_max(&self) -> (f64, f64) {
+        match self.shape {
+            Shape::Circle(radius) => (radius, radius),
+            Shape::Box(width, height) => (width / 2.0, height / 2.0),
+        }
+    }
+
     /// West, east, south and north edge of a box around it, in degrees; they may lie behind the ends of the map.
     pub(super) fn edges(&self) -> [f64; 4] {
         let Position { longitude, latitude } = self.centre;
-        let (east, north) = match self.shape {
-            Shape::Circle(radius) => (radius, radius),
-            Shape::Box(width, height) => (width / 2.0, height / 2.0),
-        };
+        let (east, north) = self.metres_max();
         let height = (north / EARTH_RADIUS_METRES).to_degrees();
         // A degree of longitude is shortest at the edge that is nearer to a pole.
         let nearest = if latitude < 0.0 { latitude - height } else { latitude + height };

@@ -13,6 +13,7 @@ use crate::spec::{Available, CommandSpec, DataFn, Run};
 use grid::{LATITUDE_MAX, LONGITUDE_MAX, Position};
 
 mod area;
+mod cover;
 mod grid;
 pub(crate) mod member;
 mod nearby;
@@ -33,7 +34,7 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Geo, Run::Data(run))
         .category(Categories::GEO)
         .available(Available::No)
-        .costs("O(N) where N is the number of members.")
+        .costs("O(N) where N is the number of members that are named, or in and around the area.")
 }
 
 /// Metres in a unit.

@@ -72,12 +72,30 @@ impl Form {
     }
 }
 
+/// What the words of a search need of its set.
+pub(super) struct Source {
+    /// The members that [may be its centre](centres), and perhaps others.
+    pub(super) named: Packed,
+    pub(super) is_empty: bool,
+}
+
+/// The words that may name the member around which is searched.
+pub(super) fn centres(args: Args<'_>, form: Form) -> Vec<&[u8]> {
+    if let Form::RadiusByMember { .. } = form {
+        return vec![args.at(2)];
+    }
+    (2..args.len())
+        .filter(|at| args.at(at - 1).eq_ignore_ascii_case(b"FROMMEMBER"))
+        .map(|at| args.at(at))
+        .collect()
+}
+
 /// The position of a member of `set`. Of an absent set, only the words are checked.
-fn from_member(set: &Packed, member: &[u8]) -> Result<Position, ErrorReply> {
-    if set.is_empty() {
+fn from_member(set: &Source, member: &[u8]) -> Result<Position, ErrorReply> {
+    if set.is_empty {
         return Ok(Position::default());
     }
-    let found = entries(set).find(|entry| entry.member == member);
+    let found = entries(&set.named).find(|entry| entry.member == member);
     let text = "ERR could not decode requested zset member";
     found.map(|entry| grid::position(entry.score)).ok_or_else(|| ErrorReply::new(text))
 }
@@ -88,7 +106,7 @@ fn length(word: &[u8], text: &'static str) -> Result<f64, ErrorReply> {
 
 impl<'r> Request<'r> {
     /// Reads the words of a search in `set`, in the order in which Redis does.
-    pub(super) fn parse(args: Args<'r>, form: Form, set: &Packed) -> Result<Request<'r>, ErrorReply> {
+    pub(super) fn parse(args: Args<'r>, form: Form, set: &Source) -> Result<Request<'r>, ErrorReply> {
         let mut request = Request { unit: 1.0, ..Request::default() };
         let options = match form {
             Form::Radius { .. } => {
@@ -99,7 +117,7 @@ impl<'r> Request<'r> {
             Form::RadiusByMember { .. } => {
                 request.from = Some(From::Member(from_member(set, args.at(2))?));
                 // Redis does not look at the radius if there is nothing to search.
-                if !set.is_empty() {
+                if !set.is_empty {
                     request.take_radius(args, 3)?;
                 }
                 5
@@ -166,7 +184,7 @@ impl<'r> Request<'r> {
         args: Args<'r>,
         at: usize,
         form: Form,
-        set: &Packed,
+        set: &Source,
     ) -> Result<usize, ErrorReply> {
         let is =
             |name: &[u8], values: usize| args.at(at).eq_ignore_ascii_case(name) && at + values < args.len();

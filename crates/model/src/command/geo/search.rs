@@ -1,14 +1,16 @@
 //! `GEOSEARCH` and its relatives.
 
+use super::cover;
 use super::grid::{self, Position};
 use super::nearby::Fields;
-use super::request::{Form, Order, Request};
+use super::request::{Form, Order, Request, Source, centres};
 use super::{UNIT, distance_reply, position_reply, spec};
 use crate::args::Args;
 use crate::command::access::{OW_UPDATE, RO_ACCESS};
 use crate::command::sorted_set::change::store;
 use crate::command::sorted_set::entry::{Entry, entries};
 use crate::context::Context;
+use crate::element::{Part, ScoreRange};
 use crate::error::Stop;
 use crate::packed::Packed;
 use crate::reply::Reply;
@@ -17,6 +19,7 @@ use crate::spec::flags::Flags;
 use crate::spec::keys::{KeyPlace, KeySpec};
 use crate::spec::{CommandSpec, DataFn};
 use crate::view::TAG_SORTED_SET;
+use std::ops::Range;
 
 const fn double(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::Double)
@@ -154,8 +157,19 @@ struct Found<'v> {
 
 fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<Reply, Stop> {
     let source = if form == Form::SearchStore { args.at(2) } else { args.at(1) };
-    let set = context.collection(source, TAG_SORTED_SET)?;
-    let request = Request::parse(args, form, &set)?;
+    let named = context.part(source, TAG_SORTED_SET, &Part::Named(&centres(args, form)))?;
+    let is_expanded = context.is_part(source);
+    let known = Source { is_empty: named.is_empty() && !is_expanded, named };
+    let request = Request::parse(args, form, &known)?;
+    let set = match request.area().filter(|_| is_expanded) {
+        Some(area) => {
+            let range =
+                |scores: Range<u64>| ScoreRange::new((scores.start as f64, true), (scores.end as f64, false));
+            let ranges: Vec<_> = cover::scores(&area).into_iter().map(range).collect();
+            context.part(source, TAG_SORTED_SET, &Part::AllScores(&ranges))?
+        }
+        None => known.named,
+    };
     let found = search(&set, &request);
     let Some(destination) = request.store else {
         return Ok(Reply::Array(found.iter().map(|found| reply(&set, found, &request)).collect()));

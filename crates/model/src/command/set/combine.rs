@@ -3,6 +3,7 @@
 use super::super::distinct::Distinct;
 use crate::args::Args;
 use crate::context::Context;
+use crate::element::Within;
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::{Packed, Packer};
@@ -12,25 +13,27 @@ use crate::view::TAG_SET;
 /// A member, and the set that has it.
 type Found<'s> = (&'s Packed, &'s [u8]);
 
-/// How sets are put together.
-type Combine = for<'s> fn(&'s [Packed]) -> Vec<Found<'s>>;
+/// How sets are put together, and where the result lies.
+type Combine = (for<'s> fn(&'s [Packed]) -> Vec<Found<'s>>, Within);
 
-/// The sets of the keys, absent ones too. All of them are in memory at once, and have as much room there as a reply.
-fn sets(context: &Context<'_, '_>, keys: &[&[u8]]) -> Result<Vec<Packed>, Stop> {
-    let (mut all, mut bytes) = (Vec::with_capacity(keys.len()), 0u64);
-    let bytes_max = context.reply_bytes_max();
-    for key in keys {
-        let set = context.collection(key, TAG_SET)?;
-        bytes = bytes.saturating_add(set.bytes() as u64);
+const INTERSECTION: Combine = (intersection, Within::Smallest);
+const UNION: Combine = (union, Within::None);
+const DIFFERENCE: Combine = (difference, Within::First);
+
+/// What matters of the sets of the keys, absent ones too. All of them are in memory at once, and have as much room there as a reply.
+fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: Within) -> Result<Vec<Packed>, Stop> {
+    let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
+    let all = context.operands((keys, &[TAG_SET]), within, &mut |set| {
+        bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
             let text = format!(
                 "ERR the sets are together over the limit of {bytes_max} bytes (a quarter of memory)"
             );
-            return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
+            return Err(ErrorReply::new(text).because_of(Cause::TooLarge));
         }
-        all.push(set);
-    }
-    Ok(all)
+        Ok(())
+    })?;
+    Ok(all.into_iter().map(|set| set.elements).collect())
 }
 
 fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
@@ -79,13 +82,17 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
     members.missing().map(|(_, member)| (first, member)).collect()
 }
 
-fn reply(context: &Context<'_, '_>, args: Args<'_>, combine: Combine) -> Result<Reply, Stop> {
-    let sets = sets(context, args.from(1))?;
+fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
+    let sets = sets(context, args.from(1), within)?;
     Ok(Reply::Set(combine(&sets).into_iter().map(|(set, member)| Reply::Bulk(set.share(member))).collect()))
 }
 
-fn store<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, combine: Combine) -> Result<Reply, Stop> {
-    let sets = sets(context, args.from(2))?;
+fn store<'r>(
+    context: &mut Context<'_, 'r>,
+    args: Args<'r>,
+    (combine, within): Combine,
+) -> Result<Reply, Stop> {
+    let sets = sets(context, args.from(2), within)?;
     let members = combine(&sets);
     if members.is_empty() {
         context.delete_present(args.at(1))?;
@@ -102,27 +109,27 @@ fn store<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, combine: Combine) ->
 }
 
 pub(super) fn sinter<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    reply(context, args, intersection)
+    reply(context, args, INTERSECTION)
 }
 
 pub(super) fn sunion<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    reply(context, args, union)
+    reply(context, args, UNION)
 }
 
 pub(super) fn sdiff<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    reply(context, args, difference)
+    reply(context, args, DIFFERENCE)
 }
 
 pub(super) fn sinterstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    store(context, args, intersection)
+    store(context, args, INTERSECTION)
 }
 
 pub(super) fn sunionstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    store(context, args, union)
+    store(context, args, UNION)
 }
 
 pub(super) fn sdiffstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    store(context, args, difference)
+    store(context, args, DIFFERENCE)
 }
 
 pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -138,6 +145,6 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         limit = at_least(0, value, "ERR LIMIT can't be negative")?;
         options = rest;
     }
-    let found = intersection(&sets(context, keys)?).len();
+    let found = intersection(&sets(context, keys, Within::Smallest)?).len();
     Ok(Reply::count(if limit == 0 { found } else { found.min(limit) }))
 }

@@ -6,6 +6,7 @@ use super::{READ, STORE, spec};
 use crate::args::Args;
 use crate::command::access::{OW_UPDATE, RO_ACCESS};
 use crate::context::Context;
+use crate::element::{Operand, Within};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::float;
 use crate::number;
@@ -104,12 +105,15 @@ fn number_or_zero(score: f64) -> f64 {
 struct Input {
     elements: Packed,
     is_set: bool,
+    /// Its members, those that were not read included.
+    size: usize,
     weight: f64,
 }
 
 impl Input {
-    fn members(&self) -> usize {
-        if self.is_set { self.elements.len() } else { self.elements.len() / 2 }
+    fn of(operand: Operand) -> Input {
+        let is_set = operand.tag == Some(TAG_SET);
+        Input { elements: operand.elements, is_set, size: operand.size, weight: 1.0 }
     }
 
     /// The members with their scores, not weighted yet.
@@ -164,7 +168,7 @@ impl Request {
         }
         let keys = usize::try_from(keys).unwrap_or(usize::MAX);
         let (keys, options) = args.from(at + 1).split_at_checked(keys).ok_or_else(ErrorReply::syntax)?;
-        let inputs = read_inputs(context, keys)?;
+        let inputs = read_inputs(context, keys, operation)?;
         let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false, limit: 0 };
         request.take_options(options, operation != Operation::Diff && outcome != Outcome::Count, outcome)?;
         Ok(request)
@@ -215,10 +219,10 @@ impl Request {
     fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
         if operation != Operation::Diff {
             // Redis adds up the scores of the smallest set first, which counts where sums are rounded.
-            self.inputs.sort_by_key(Input::members);
+            self.inputs.sort_by_key(|input| input.size);
         }
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };
-        let mut found: HashMap<&[u8], Found<'_>> = HashMap::with_capacity(first.members());
+        let mut found: HashMap<&[u8], Found<'_>> = HashMap::with_capacity(first.size);
         let weight = if operation == Operation::Diff { 1.0 } else { first.weight };
         for entry in first.entries() {
             let score = number_or_zero(weight * entry.score);
@@ -260,27 +264,23 @@ impl Request {
     }
 }
 
-fn read_inputs(context: &Context<'_, '_>, keys: &[&[u8]]) -> Result<Vec<Input>, Stop> {
-    let (mut inputs, mut bytes) = (Vec::with_capacity(keys.len()), 0u64);
-    for key in keys {
-        let (elements, is_set) = match context.record(key)? {
-            None => (Packed::default(), false),
-            Some(record) if matches!(record.tag, TAG_SET | TAG_SORTED_SET) => {
-                let is_set = record.tag == TAG_SET;
-                (context.elements_of(key, record)?, is_set)
-            }
-            Some(_) => return Err(ErrorReply::wrong_type().into()),
-        };
-        let input = Input { elements, is_set, weight: 1.0 };
-        bytes = bytes.saturating_add(input.elements.bytes() as u64 + ITEM_BYTES * input.members() as u64);
-        if bytes > context.reply_bytes_max() {
-            let text =
-                format!("ERR the sets are over the limit of {} bytes together", context.reply_bytes_max());
-            return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
+fn read_inputs(context: &Context<'_, '_>, keys: &[&[u8]], operation: Operation) -> Result<Vec<Input>, Stop> {
+    let within = match operation {
+        Operation::Union => Within::None,
+        Operation::Inter => Within::Smallest,
+        Operation::Diff => Within::First,
+    };
+    let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
+    let all = context.operands((keys, &[TAG_SET, TAG_SORTED_SET]), within, &mut |set| {
+        let members = set.elements.len() / if set.tag == Some(TAG_SET) { 1 } else { 2 };
+        bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
+        if bytes > bytes_max {
+            let text = format!("ERR the sets are over the limit of {bytes_max} bytes together");
+            return Err(ErrorReply::new(text).because_of(Cause::TooLarge));
         }
-        inputs.push(input);
-    }
-    Ok(inputs)
+        Ok(())
+    })?;
+    Ok(all.into_iter().map(Input::of).collect())
 }
 
 fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {

@@ -14,8 +14,8 @@ use std::ops::ControlFlow;
 
 const GROUPS: Space = Space(b'G');
 const CONSUMERS: Space = Space(b'C');
-const PENDING: Space = Space(b'P');
-const PENDING_BY_CONSUMER: Space = Space(b'Q');
+const PENDING: Space = Space::PENDING;
+const PENDING_BY_CONSUMER: Space = Space::PENDING_BY_CONSUMER;
 
 /// All that belongs to groups.
 pub(super) const SPACES: [Space; 4] = [GROUPS, CONSUMERS, PENDING, PENDING_BY_CONSUMER];

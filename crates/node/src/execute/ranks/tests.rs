@@ -177,3 +177,36 @@ fn a_leaderboard_is_read_without_crossing_the_former_scores() {
     assert_eq!(side.run("ZREVRANGE q 0 0"), Reply::Array(vec![Reply::bulk(long.clone())]));
     assert_eq!(side.run(&format!("ZRANK q {long}")), Reply::Integer(600));
 }
+
+// Each look at the pending entries of a group read across all that were acknowledged before.
+#[test]
+fn pending_entries_are_found_without_crossing_those_that_were_acknowledged() {
+    let (mut side, mut dice, mut pending) = (Side::new(), fastrand::Rng::with_seed(6), BTreeSet::new());
+    side.run("XGROUP CREATE q g 0 MKSTREAM");
+    let ids = |reply: Reply| -> Vec<Reply> {
+        let Reply::Array(all) = reply else { panic!("{reply:?}") };
+        all.into_iter()
+            .map(|each| if let Reply::Array(mut all) = each { all.remove(0) } else { each })
+            .collect()
+    };
+    for id in 1..4_000 {
+        side.run_together(&[&format!("XADD q {id} f v"), "XREADGROUP GROUP g c STREAMS q >"]);
+        pending.insert(id);
+        if id % 500 == 0 {
+            // One that was acknowledged long ago is pending again.
+            side.run(&format!("XCLAIM q g c 0 {} FORCE", id / 3));
+            pending.insert(id / 3);
+        }
+        while pending.len() > 4 {
+            let done = *pending.iter().nth(dice.usize(..pending.len())).unwrap();
+            assert_eq!(side.run(&format!("XACK q g {done}")), Reply::Integer(1));
+            pending.remove(&done);
+        }
+        let expected: Vec<_> = pending.iter().map(|id| Reply::bulk(format!("{id}-0"))).collect();
+        for line in ["XPENDING q g - + 9", "XPENDING q g - + 9 c"] {
+            let (reply, looked_at) = side.counted(line);
+            assert_eq!(ids(reply), expected, "{line}");
+            assert!(looked_at < 100, "{line} looks at {looked_at} entries behind {id}");
+        }
+    }
+}
