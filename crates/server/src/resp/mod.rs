@@ -12,6 +12,7 @@ mod output;
 mod parser;
 mod pipeline;
 mod repeats;
+mod reserving;
 mod stream_reads;
 mod strings;
 mod subscriber;

@@ -9,13 +9,12 @@ use crate::clients::Client;
 use crate::counters;
 use crate::info;
 use crate::local::Local;
-use crate::reading;
 use crate::session::{self, Admitted, NotRun, Queue, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use crate::time;
 use kvorum_model::{Args, BlockingCall, CommandSpec, ErrorReply, Publication, Reply, Run, SessionCommand};
-use kvorum_node::{Commit, Fetched, Prefetch, Request, Waited};
+use kvorum_node::{Commit, Request, Waited};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,12 +23,6 @@ use std::time::Duration;
 /// Replies are sent from this length on, so that a pipeline of large values needs memory for only a
 /// part of them.
 const SEND_BYTES: usize = 1 << 20;
-
-/// Smaller output is not counted between two writes.
-const COUNTED_BYTES_MIN: usize = 64 << 10;
-
-/// For replies from this expected length on, memory is reserved before they are read.
-const EXPECTED_BYTES_MIN: usize = 256 << 10;
 
 /// Delay of the answer to a wrong password.
 const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
@@ -50,7 +43,7 @@ pub(crate) struct Pipeline {
     /// Commands passed to the node at once; decreases as replies get longer.
     chunk: usize,
     /// Bytes reserved for the replies that are being read.
-    coming_bytes: usize,
+    pub(super) coming_bytes: usize,
     /// For how long the next request was read from the disk.
     pub(super) read_for: Duration,
     /// The last command of the input, if it has to wait for elements.
@@ -223,6 +216,7 @@ impl Pipeline {
             self.chunk = (SEND_BYTES / mean.max(1)).clamp(1, CHUNK_MAX);
         }
         self.session.confirm_reads();
+        self.expect_nothing(wire);
         pending.clear();
         Ok(())
     }
@@ -274,67 +268,9 @@ impl Pipeline {
         bytes
     }
 
-    /// Reserves memory for the expected replies to `requests`. If it has to wait, unsent replies go
-    /// out first.
-    async fn make_room(&mut self, requests: &[Request<'_>], wire: &mut Wire) -> io::Result<()> {
-        let elsewhere = self.session.shared.node.is_clustered();
-        // A standalone node stops after the first long reply.
-        let next = if elsewhere { requests } else { requests.get(..1).unwrap_or_default() };
-        let expected = self.session.shared.expected.of(next);
-        if expected >= EXPECTED_BYTES_MIN {
-            self.flush(wire).await?;
-            self.coming_bytes = wire.room_for_reply(expected).await?;
-            return Ok(());
-        }
-        if wire.is_scarce() {
-            self.flush(wire).await?;
-            wire.admission().await;
-        }
-        self.coming_bytes = 0;
-        wire.set_used(MemoryUse::PendingReply, 0);
-        Ok(())
-    }
-
     pub(super) async fn send_if_long(&mut self, wire: &mut Wire) -> io::Result<()> {
         let is_long = self.output.len().max(self.output.publishing_bytes()) >= SEND_BYTES;
         if is_long { self.flush(wire).await } else { Ok(()) }
-    }
-
-    /// Reads from the disk on a thread that may block. The replies before it are sent in the
-    /// meantime. Returns how long the read took, too.
-    pub(super) async fn fetch(
-        &mut self,
-        prefetch: Prefetch,
-        wire: &mut Wire,
-    ) -> io::Result<(Fetched, Duration)> {
-        counters::add(&self.session.shared.counters.cold_reads, 1);
-        let begun = time::now();
-        let (memory, account) = wire.account();
-        let reading = reading::read(prefetch, &memory, &account, self.coming_bytes);
-        let reading = async {
-            let read = reading.await?;
-            Ok::<_, io::Error>((read, begun.elapsed()))
-        };
-        let (((fetched, read), took), ()) = tokio::try_join!(reading, self.flush(wire))?;
-        self.coming_bytes =
-            self.coming_bytes.max(usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX));
-        wire.set_used(MemoryUse::PendingReply, self.coming_bytes);
-        drop(read);
-        wire.wait_below_limit().await?;
-        Ok((fetched, took))
-    }
-
-    /// Counts a long reply before it is serialized. Only the last reply can be long.
-    pub(super) async fn reserve_reply(&self, wire: &mut Wire) -> io::Result<()> {
-        self.reserve_output(self.replies.last().map_or(0, Reply::value_bytes), wire).await
-    }
-
-    /// Counts the output and `bytes` more, and waits while the memory limit is exceeded.
-    async fn reserve_output(&self, bytes: u64, wire: &mut Wire) -> io::Result<()> {
-        let bytes = self.output.len() + usize::try_from(bytes).unwrap_or(usize::MAX / 2);
-        let counted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
-        wire.reserve_reply(counted);
-        if counted > 0 { wire.wait_below_limit().await } else { Ok(()) }
     }
 
     /// Executes a command that is not a data command, such as `EXEC` or one about the connection.

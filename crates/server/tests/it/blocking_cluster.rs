@@ -124,3 +124,24 @@ fn plain_writes_at_other_nodes_have_an_outcome_when_a_node_stops() {
         stop.store(true, Relaxed);
     });
 }
+
+// Memory that was reserved for the replies of other nodes stayed so until the connection's next command. A few clients that had read many keys soon after the
+// start, and then were idle or waited, held up the reads of all others.
+#[test]
+fn a_client_that_is_idle_or_waits_keeps_no_memory_for_replies() {
+    let cluster = Cluster::new();
+    let (mut idle, mut waiter, mut other) = (cluster.connect(0), cluster.connect(0), cluster.connect(0));
+    let mut holders = || {
+        other
+            .call("CLIENT LIST")
+            .lines()
+            .filter(|line| !line.contains(" omem=0 "))
+            .filter(|line| line.contains("omem="))
+            .count()
+    };
+    assert!(idle.call("MGET {a}1 {a}2 {a}3").starts_with("*3|"));
+    assert_eq!(holders(), 0);
+    waiter.send(&[encode(&[b"MGET", b"{a}1", b"{a}2"]), encode(&[b"BLPOP", b"{a}q", b"0"])].concat());
+    until_blocked(cluster.server(0), 1);
+    assert_eq!(holders(), 0);
+}
