@@ -76,8 +76,7 @@ impl Shared {
             let sources = tree.sources.load();
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
             let rests = self.resting.rests_on_garbage(tree, &sources, &log, now, is_full);
-            let is_cluttered = sources.active.as_ref().is_some_and(|active| active.summary().is_cluttered());
-            if pins || rests || is_cluttered || !sources.sealed.is_empty() {
+            if pins || rests || sources.wants_tidying() || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);
             } else if let Some(active) = &sources.active {
                 rest.push((active.summary().bytes, tree.id));

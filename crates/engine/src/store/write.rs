@@ -280,7 +280,8 @@ impl Shared {
         let mut wanted = self.stall.add(added);
         for (state, memtable) in trees {
             let summary = memtable.summary();
-            wanted |= (summary.bytes >= limit || summary.is_cluttered()) && state.seal();
+            let wants_tidying = summary.is_cluttered() && state.sources.load().wants_tidying();
+            wanted |= (summary.bytes >= limit || wants_tidying) && state.seal();
         }
         if wanted {
             self.signals.flush_wanted();

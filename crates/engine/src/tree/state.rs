@@ -20,6 +20,9 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
+/// With so many tables in level 0 no memtable is flushed early.
+const TIDYING_TABLES_MAX: usize = 8;
+
 pub(crate) struct TreeState {
     pub(crate) id: TreeId,
     pub(crate) settings: TreeSettings,
@@ -50,6 +53,13 @@ pub(crate) struct Sources {
 impl Sources {
     pub(crate) fn memtables(&self) -> impl Iterator<Item = &Arc<dyn Memtable>> {
         self.active.iter().chain(self.sealed.iter())
+    }
+
+    /// Whether the active memtable is to be flushed for its garbage. Not while flushes or compactions are behind: more sources would help no scan.
+    pub(crate) fn wants_tidying(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.summary().is_cluttered())
+            && self.sealed.is_empty()
+            && self.levels.level(0).len() < TIDYING_TABLES_MAX
     }
 
     /// One cursor for each source, the newest first.
@@ -270,4 +280,24 @@ fn read_clears(levels: &Levels) -> Result<Option<Arc<Clears>>> {
         .iter()
         .fold(Clears::default(), |clears, (head, payload)| with_operation(&clears, head, payload));
     Ok(Some(Arc::new(clears)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Kind;
+
+    #[test]
+    fn no_memtable_is_tidied_while_another_waits_for_its_flush() {
+        let active: Arc<dyn Memtable> = Arc::new(Hashed::default());
+        let head =
+            Head { version: 1, sequence: 1, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
+        active.insert(Space::Data, &head, 0, b"key", b"");
+        let mut sources = Sources { active: Some(Arc::clone(&active)), ..Sources::default() };
+        while !sources.wants_tidying() {
+            active.note_crossed(1);
+        }
+        sources.sealed.push(Arc::new(Hashed::default()));
+        assert!(!sources.wants_tidying());
+    }
 }
