@@ -29,6 +29,7 @@ mod functions;
 pub mod fuzz;
 mod hot_keys;
 mod hot_keys_of_nodes;
+mod interest;
 mod key_list;
 mod keyspace;
 mod known_users;

@@ -1,11 +1,12 @@
 //! What a request that can't go on needs first.
 
-use super::candidates::WindowScan;
 use super::rank_scan::RankScan;
 use super::speculation::LongScript;
 use super::tree_elements::WantedElements;
+use super::window_scan::WindowScan;
+use crate::interest::Interest;
 use crate::keyspace::Reading;
-use crate::prefetch::{Interest, WantedKey, Work};
+use crate::prefetch::{WantedKey, Work};
 use crate::session::Request;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::shard_of;

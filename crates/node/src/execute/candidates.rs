@@ -5,46 +5,14 @@ use super::cache_miss::Needs;
 use super::elements::Seen;
 use super::site::Site;
 use super::view::BufferView;
+use super::window_scan::{READ_MEMBERS_MAX, WindowScan};
 use crate::candidates::{MEMBERS_MAX, Next};
-use crate::local_store::LocalStore;
-use kvorum_engine::{Cached, Direction, FoundKind, Tree, View as TreeView};
+use kvorum_engine::{Cached, FoundKind, Tree};
 use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
 use std::ops::ControlFlow;
 
-/// Members that are read of a window.
-const READ_MEMBERS_MAX: usize = 2 * MEMBERS_MAX;
 /// Windows that a pop reads, and that it waits for, before it looks for a member by itself. Each is twice as wide as the one before.
 const WINDOWS_MAX: usize = 6;
-
-/// A window that is not in memory, or has too many tombstones for a network thread. What a command waits for is usually worthless once another client
-/// has written to the collection: candidates are not.
-#[derive(Debug)]
-pub(crate) struct WindowScan {
-    tree: Tree,
-    /// What the keys of the set's members begin with.
-    prefix: TreeKey,
-    low: TreeKey,
-    high: TreeKey,
-    seed: u64,
-}
-
-impl WindowScan {
-    /// Makes the members of the window candidates. Blocks.
-    pub(crate) fn run(&self, local: &LocalStore) -> kvorum_catalog::Result<()> {
-        let (range, mut keys) = (&self.low[..]..&self.high[..], Vec::new());
-        for pair in self.tree.range(range, &TreeView::newest(), Direction::Forward)?.take(READ_MEMBERS_MAX) {
-            let (key, found) = pair?;
-            if !found.value.is_empty() {
-                // A long name.
-                return Ok(());
-            }
-            keys.push(TreeKey::from_slice(&key));
-        }
-        fastrand::Rng::with_seed(self.seed).shuffle(&mut keys);
-        local.tools().candidates.keep((self.tree.id(), &self.prefix), local.time.now(), keys);
-        Ok(())
-    }
-}
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// See [`View::candidate`].

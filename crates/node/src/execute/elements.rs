@@ -22,7 +22,7 @@ use std::ops::ControlFlow;
 const LOOKED_AT_MAX: u64 = 4_096;
 const LOOKED_AT_BYTES_MAX: u64 = 1 << 20;
 
-/// A command whose read was of no use, as others wrote to the collection meanwhile, looks at so many times as much under the latch, where nobody can. Else
+/// A command whose read was of no use, as others wrote to the collection meanwhile, looks at so many times as much under the latch, where no client can. Else
 /// it might never end. To work on so many elements takes it about as long there.
 const MORE_AFTER_LOSS: u64 = 16;
 /// After so many losses it also sorts what the others have written, however much that is.

@@ -36,9 +36,9 @@ mod strings;
 mod transaction;
 mod tree_elements;
 mod view;
+mod window_scan;
 
 pub(crate) use cache_miss::{Needs, Source};
-pub(crate) use candidates::WindowScan;
 pub(crate) use code::{KnownCode, find_script};
 pub(crate) use guard::Bound;
 pub use guard::ScriptGuard;
@@ -59,6 +59,7 @@ pub(crate) use speculation::{LongScript, Speculated};
 pub use strings::{StringForm, StringsRead};
 pub(crate) use transaction::Transacted;
 pub(crate) use tree_elements::{WantedElements, add_element};
+pub(crate) use window_scan::WindowScan;
 
 use crate::limits::REPLIES_BYTES;
 use crate::local_store::LocalStore;

@@ -1,15 +1,11 @@
 //! Work that needs the disk, to be done where waiting does no harm.
 
-mod interest;
-
-pub(crate) use interest::Interest;
-
 use crate::execute::{LongScript, RankScan, Source, Speculated, WantedElements, WindowScan};
+use crate::interest::{GoesOn, Interest};
 use crate::keyspace::{Reading, Scanned};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use bytes::Bytes;
-use interest::GoesOn;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, tree_name, with_user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};

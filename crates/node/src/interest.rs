@@ -10,7 +10,7 @@ use std::time::Duration;
 const TURN_LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Is told the bytes that were read so far, and says whether to continue. It may wait for memory.
-pub(super) type GoesOn<'g> = &'g mut dyn FnMut(u64) -> bool;
+pub(crate) type GoesOn<'g> = &'g mut dyn FnMut(u64) -> bool;
 
 /// An interest in the writes of a key, ended when dropped.
 pub(crate) struct Interest {
@@ -33,7 +33,7 @@ impl Interest {
 
     /// Does a long read of the key's elements when no other one goes on; `None` if the key was written until then, so that nothing would come of it. Where
     /// many clients need the same elements to change them, as at the end of a set that they pop, the first one does it for all.
-    pub(super) fn in_turn<T>(&self, goes_on: GoesOn<'_>, read: impl FnOnce(GoesOn<'_>) -> T) -> Option<T> {
+    pub(crate) fn in_turn<T>(&self, goes_on: GoesOn<'_>, read: impl FnOnce(GoesOn<'_>) -> T) -> Option<T> {
         let Some(shard) = self.local.shard(self.shard) else { return Some(read(goes_on)) };
         let Some(turn) = shard.latch().fetching.turn(&self.key) else { return Some(read(goes_on)) };
         let held = turn.take(TURN_LOOK_EVERY);
