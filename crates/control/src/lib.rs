@@ -351,7 +351,8 @@ impl Control {
     pub fn status(&self) -> ControlStatus {
         let map = self.map();
         let metrics = self.0.raft.metrics().borrow().clone();
-        let (view, now) = (self.view(), self.0.now());
+        let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
+        let (view, now) = (is_any_leaving.then(|| self.view()), self.0.now());
         let detector = self.0.detector.lock();
         let node = |store: StoreId| {
             let row = &map.nodes[&store];
@@ -366,7 +367,10 @@ impl Control {
                 halted: vital.halted,
                 map_version: vital.map_version,
                 problems: vital.problems,
-                leaving: (row.state == NodeState::Leaving).then(|| decommission::leaving(&map, &view, store)),
+                leaving: view
+                    .as_ref()
+                    .filter(|_| row.state == NodeState::Leaving)
+                    .map(|view| decommission::leaving(&map, view, store)),
             };
             (store, status)
         };

@@ -6,7 +6,7 @@ use crate::node::Node;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_engine::{Store, StoreStats};
+use kvorum_engine::StoreStats;
 use std::time::Duration;
 
 /// Figures about a node, for `INFO` and `/metrics`.
@@ -85,23 +85,23 @@ impl Node {
             census: inner.censuses.get(namespace.id),
             expired: inner.timings.expired.of(namespace.id.id()),
         });
+        let store = inner.store.stats();
         NodeStats {
             uptime: inner.clock.monotonic().saturating_sub(inner.opened_at),
             store_id: inner.store_id.iter().map(|byte| format!("{byte:02x}")).collect(),
             epoch: inner.epoch,
             namespaces: namespaces.collect(),
-            poisoned: inner.store.stats().poisoned,
+            poisoned: store.poisoned.clone(),
             saves: inner.saves.stats(inner.store.visible()),
             expired_keys: inner.timings.expired.all(),
             orphans_purged: inner.orphans.purged(),
-            engine: engine(&inner.store),
+            engine: engine(&store),
             available: inner.cluster.get().map(|cluster| cluster.available.figures()).unwrap_or_default(),
         }
     }
 }
 
-fn engine(store: &Store) -> Vec<(&'static str, u64)> {
-    let stats = store.stats();
+fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
     let mut figures = vec![
         ("trees", stats.trees),
         ("entries", stats.entries),

@@ -13,6 +13,7 @@ pub(crate) use finding::Finding;
 pub(crate) use ledger::Ledger;
 
 use crate::node::{Inner, Node};
+use crate::runtime::ClusterStatus;
 use kvorum_catalog::problem::Problem;
 use kvorum_control::Report;
 
@@ -31,6 +32,11 @@ fn of_node(node: &Inner) -> Vec<Finding> {
 impl Node {
     /// What is wrong with this node, with its cluster as this node sees it, and with other nodes by their own word; the worst first.
     pub fn problems(&self) -> Vec<Problem> {
+        self.inner.problems().0
+    }
+
+    /// [`Node::problems`], and the [`Node::cluster_status`] in which they were found.
+    pub fn problems_and_cluster(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         self.inner.problems()
     }
 
@@ -41,8 +47,8 @@ impl Node {
 }
 
 impl Inner {
-    /// As [`Node::problems`]. Logs what began and what ended, and lets the other nodes know.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    /// As [`Node::problems_and_cluster`]. Logs what began and what ended, and lets the other nodes know.
+    pub(crate) fn problems(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         let mut found = of_node(self);
         let own = found.len();
         let cluster = self.cluster.get().map(|cluster| (cluster, cluster.status()));
@@ -56,12 +62,12 @@ impl Inner {
             passing.for_each(|finding| finding.timeout = finding.timeout.max(cluster::FOUND_WITHIN));
         }
         let mut problems = self.ledger.note(found, now, self.time.now());
-        if let Some((cluster, _)) = cluster {
+        if let Some((cluster, _)) = &cluster {
             let told = problems.iter().take(own.min(TOLD_MAX)).cloned().collect();
             cluster.control.report(&Report::Problems(told));
             problems.extend(cluster.problems_of_others());
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
-        problems
+        (problems, cluster.map(|(_, status)| status))
     }
 }

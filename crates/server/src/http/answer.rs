@@ -19,8 +19,11 @@ impl Answer {
         Answer { status, text: text.into() + "\n", content_type: "text/plain; charset=utf-8", header: None }
     }
 
-    pub(super) fn json(status: StatusCode, value: &serde_json::Value) -> Answer {
-        Answer { status, text: format!("{value}\n"), content_type: JSON, header: None }
+    pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> Answer {
+        match serde_json::to_string(value) {
+            Ok(text) => Answer { status, text: text + "\n", content_type: JSON, header: None },
+            Err(error) => Answer::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        }
     }
 
     /// The same as JSON, `{"error": text}`, unless it is JSON already.

@@ -10,34 +10,47 @@ use crate::info;
 use crate::shared::Shared;
 use hyper::{Response, StatusCode};
 use kvorum_node::{ClusterStatus, Mode, NamespaceStats, Problem};
+use serde::Serialize;
 use serde_json::{Value, json};
+use std::sync::LazyLock;
 
 /// Copies of an entry in an available namespace that does not say.
 const COPIES_DEFAULT: usize = 3;
 
+/// The system is asked once: it reads several files of the control group for its answer.
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
+
+/// The answer for `scope=cluster`. An open console asks for it all the time, so its largest part is written without a detour through a [`Value`].
+#[derive(Serialize)]
+struct OfCluster<'a> {
+    #[serde(flatten)]
+    own: &'a Value,
+    nodes: Vec<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<ClusterStatus>,
+}
+
 /// `GET /v1/status`; `scope=cluster` adds the state of the cluster and the status of each node.
 pub(super) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Body>, Answer> {
     let is_for_cluster = other_nodes::is_for_cluster(query)?;
-    let own = own(shared);
-    let mut status = own.clone();
-    if is_for_cluster && let Some(fields) = status.as_object_mut() {
-        let (others, silent) = other_nodes::ask(shared, &json!({ "ask": "status" })).await;
-        let nodes: Vec<Value> = [own].into_iter().chain(others).chain(silent).collect();
-        fields.insert("nodes".to_owned(), nodes.into());
-        if let Some(cluster) = shared.node.cluster_status() {
-            fields.insert("cluster".to_owned(), json!(cluster));
-        }
+    let own = &own(shared);
+    if !is_for_cluster {
+        return Ok(Answer::json(StatusCode::OK, own).into_response());
     }
+    let (others, silent) = other_nodes::ask(shared, &json!({ "ask": "status" })).await;
+    let nodes = [own].into_iter().chain(&others).chain(&silent).collect();
+    let status = OfCluster { own, nodes, cluster: shared.node.cluster_status() };
     Ok(Answer::json(StatusCode::OK, &status).into_response())
 }
 
 /// What this node tells of itself.
 pub(super) fn own(shared: &Shared) -> Value {
     let node = &shared.node;
-    let (problems, latest, measures) = (node.problems(), shared.history.latest(), node.measures());
+    let (problems, cluster) = node.problems_and_cluster();
+    let (latest, measures) = (shared.history.latest(), node.measures());
     let (store, settings) = (&measures.store, shared.settings());
     let now = |name: &str| number(last(&latest, name));
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     json!({
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -57,7 +70,7 @@ pub(super) fn own(shared: &Shared) -> Value {
             "log_sync": { "p50": now("log_sync_p50"), "p99": now("log_sync_p99"), "p999": now("log_sync_p999") },
             "disk_read": { "p99": now("disk_read_p99") },
         },
-        "cpu": { "used": now("cpu"), "cores": cores },
+        "cpu": { "used": now("cpu"), "cores": *CORES },
         "memory": {
             "budget": node.settings().memory_bytes, "resident": info::resident_bytes(), "memtable": store.memtable_bytes,
             "cache": store.cache_bytes, "pinned": store.pinned_bytes, "clients": shared.memory.held_bytes(),
@@ -69,7 +82,7 @@ pub(super) fn own(shared: &Shared) -> Value {
         "connections": {
             "resp": shared.clients.list().len(), "http": shared.clients.http_count(), "max": settings.max_clients,
         },
-        "namespaces": namespaces(shared, &latest),
+        "namespaces": namespaces(shared, cluster.as_ref(), &latest),
         "problems": problems,
     })
 }
@@ -84,11 +97,10 @@ pub(super) fn number(value: Option<f64>) -> Value {
 }
 
 /// The namespaces in use, each with this node's part of its keys.
-fn namespaces(shared: &Shared, latest: &Latest) -> Vec<Value> {
-    let cluster = shared.node.cluster_status();
+fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &Latest) -> Vec<Value> {
     let of = |one: &NamespaceStats| {
         let keys = one.census.map_or(one.keys_estimate, |census| census.keys);
-        let part = cluster.as_ref().map_or(1.0, |cluster| own_part(shared, cluster, one));
+        let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, one));
         let rates = latest.namespaces.get(&one.name);
         json!({
             "name": one.name,
