@@ -307,7 +307,7 @@ LATER = {growth: 1, twin: 1}
 
 
 def main():
-    binaries, *names = sys.argv[1:]
+    program, sim, *names = sys.argv[1:]
     if names == ["--list"]:
         for scenario, nodes in SCENARIOS:
             print(f"{scenario.__name__} ({nodes} nodes): {scenario.__doc__}")
@@ -322,7 +322,7 @@ def main():
             continue
         print(f"{scenario.__name__}: {scenario.__doc__}", flush=True)
         begun = time.monotonic()
-        cluster = Cluster(binaries, nodes, LATER.get(scenario, 0))
+        cluster = Cluster(program, sim, nodes, LATER.get(scenario, 0))
         good = False
         try:
             scenario(cluster)

@@ -256,9 +256,8 @@ class Node:
 class Cluster:
     """Some nodes that form one cluster, in a folder of their own; more may be added later."""
 
-    def __init__(self, binaries, nodes, later=0):
-        self.program = os.path.join(binaries, "kvorum")
-        self.sim = os.path.join(binaries, "kvorum-sim")
+    def __init__(self, program, sim, nodes, later=0):
+        self.program, self.sim = program, sim
         self.dir = tempfile.mkdtemp(prefix="kvorum-faults-")
         self.secret = os.path.join(self.dir, "secret")
         with open(self.secret, "w") as secret:
