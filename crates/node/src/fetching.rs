@@ -31,6 +31,9 @@ pub(crate) struct Turn {
     lock: Mutex<()>,
     /// Whether the holder is asking for memory.
     is_asking: AtomicBool,
+    /// How often a waiter went on waiting.
+    #[cfg(test)]
+    waits: std::sync::atomic::AtomicU64,
 }
 
 impl Turn {
@@ -41,6 +44,8 @@ impl Turn {
             if held.is_some() || self.is_asking.load(Relaxed) {
                 return held;
             }
+            #[cfg(test)]
+            self.waits.fetch_add(1, Relaxed);
         }
     }
 
@@ -143,7 +148,7 @@ mod tests {
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| turn.take(Duration::ZERO).is_some());
             // The holder reads on, while the waiter's time runs out again and again.
-            for _ in 0..10_000 {
+            while turn.waits.load(Relaxed) < 100 && !waiter.is_finished() {
                 std::thread::yield_now();
             }
             drop(held);

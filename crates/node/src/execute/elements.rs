@@ -23,7 +23,7 @@ const LOOKED_AT_MAX: u64 = 4_096;
 const LOOKED_AT_BYTES_MAX: u64 = 1 << 20;
 
 /// A command whose read was of no use, as others wrote to the collection meanwhile, looks at so many times as much under the latch, where no client can. Else
-/// it might never end. To work on so many elements takes it about as long there.
+/// it might never end.
 const MORE_AFTER_LOSS: u64 = 16;
 /// After so many losses it also sorts what the others have written, however much that is.
 const LOSSES_TO_SORT: u32 = 2;
