@@ -148,7 +148,9 @@ pub fn double_text(number: f64) -> String {
     }
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if number.abs() <= WHOLE_MAX && number.fract() == 0.0 {
-        return format!("{number}");
+        // An integer is much quicker to write. It has no negative zero, and beyond 2⁵³ more digits than the shortest text.
+        let is_exact = number != 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        return if is_exact { (number as i64).to_string() } else { number.to_string() };
     }
     // One digit, a point, the others, and the power of ten of the first one.
     let shortest = format!("{:e}", number.abs());
