@@ -58,7 +58,7 @@ pub use packed::PACKED_BYTES_MAX;
 pub use page::coming_from_redis;
 pub use publication::{Audience, CHANNEL_BYTES_MAX, Publication, Publishing, check_channel};
 pub use rdb::{dumped_libraries, restored_libraries};
-pub use reply::Reply;
+pub use reply::{Container, Reply, Strings};
 pub use slot::{SLOTS, hashed_part, slot};
 pub use spec::argument::{Argument, ArgumentKind};
 pub use spec::flags::{Categories, Flags, Group};

@@ -17,6 +17,7 @@
 //! let list = context.collection(key, TAG_LIST)?;          // absent: empty; another type: WRONGTYPE; damaged: an error that says so
 //! list.len()  list.iter()  list.pairs()                   // read in place, without a copy
 //! Reply::Bulk(list.share(element))                        // an element for the reply, without a copy either
+//! Reply::strings(Container::Array, &list, list.iter().rest())       // many of them at once
 //!
 //! let mut new = Packer::new(list.bytes() + …);            // the one buffer of a write
 //! new.push(element);                                      // one element
@@ -104,7 +105,7 @@ impl Packed {
 
     /// The elements in their order.
     pub(crate) fn iter(&self) -> Elements<'_> {
-        Elements { rest: self.value.get(1..).unwrap_or_default(), left: self.count }
+        Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
     }
 
     /// Fields with their values, scores with their members.
@@ -132,6 +133,11 @@ pub(crate) struct Elements<'v> {
 }
 
 impl<'v> Elements<'v> {
+    /// Those of a [`Run`].
+    pub(crate) fn new(encoded: &'v [u8], count: usize) -> Elements<'v> {
+        Elements { rest: encoded, left: count }
+    }
+
     /// Those that are still to come, as they are encoded, for [`Packer::run`].
     pub(crate) fn rest(&self) -> Run<'v> {
         Run { bytes: self.rest, count: self.left }
@@ -148,6 +154,7 @@ impl<'v> Elements<'v> {
 impl<'v> Iterator for Elements<'v> {
     type Item = &'v [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'v [u8]> {
         let (element, rest) = first_element(self.rest)?;
         self.rest = rest;
@@ -169,7 +176,19 @@ pub(crate) struct Run<'v> {
     count: usize,
 }
 
+impl<'v> Run<'v> {
+    pub(crate) fn bytes(&self) -> &'v [u8] {
+        self.bytes
+    }
+
+    /// Number of elements.
+    pub(crate) fn len(&self) -> usize {
+        self.count
+    }
+}
+
 /// The first element, and what stands behind it.
+#[inline]
 fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = match bytes.split_first()? {
         (short, rest) if *short < MORE => (usize::from(*short), rest),
@@ -251,6 +270,16 @@ impl Packer {
     /// Number of elements.
     pub(crate) fn len(&self) -> usize {
         self.count
+    }
+
+    /// Bytes of the value so far.
+    pub(crate) fn bytes(&self) -> usize {
+        self.value.len()
+    }
+
+    /// The elements so far.
+    pub(crate) fn elements(&self) -> Elements<'_> {
+        Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
     }
 
     /// Whether the collection is too large for one value. `width`: how many elements belong together.

@@ -1,6 +1,7 @@
 //! Replies, independent of the protocol's version.
 
 use crate::error::ErrorReply;
+use crate::packed::{Elements, Packed, Packer, Run};
 use crate::publication::{Publication, Publishing};
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -32,6 +33,8 @@ pub enum Reply {
     ByKey(Vec<(Reply, Reply)>),
     /// A set (RESP2: an array).
     Set(Vec<Reply>),
+    /// An array, set or map of bulk strings that lie together, as a packed collection has them.
+    Strings(Strings),
     /// A floating point number (RESP2: a bulk string).
     Double(f64),
     /// A floating point number without a power of ten, as [`decimal_text`](crate::decimal_text) writes it (RESP2: a bulk string).
@@ -65,6 +68,12 @@ impl Reply {
         Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
+    /// Some elements of a collection, without a copy.
+    pub(crate) fn strings(container: Container, all: &Packed, some: Run<'_>) -> Reply {
+        let strings = Strings { encoded: all.share(some.bytes()), count: some.len() as u32, container };
+        if strings.count == 0 { strings.unpack() } else { Reply::Strings(strings) }
+    }
+
     /// Bytes of the values in it.
     #[inline]
     pub fn value_bytes(&self) -> u64 {
@@ -81,6 +90,7 @@ impl Reply {
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
                 pairs.iter().map(|(first, second)| first.value_bytes() + second.value_bytes()).sum()
             }
+            Reply::Strings(strings) => strings.value_bytes(),
             Reply::Publishing(publishing) => {
                 let messages = publishing.messages.iter().map(Publication::bytes).sum::<u64>();
                 publishing.reply.value_bytes() + messages
@@ -101,5 +111,158 @@ impl Reply {
     /// Whether the command failed.
     pub fn is_error(&self) -> bool {
         self.error().is_some()
+    }
+}
+
+/// What [`Strings`] stand for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Container {
+    /// [`Reply::Array`].
+    Array,
+    /// [`Reply::Set`].
+    Set,
+    /// [`Reply::Map`]: keys and values in turn.
+    Map,
+}
+
+/// One or more strings in one piece of memory. A reply for each of them would cost more than the rest of its command.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Strings {
+    encoded: Bytes,
+    count: u32,
+    container: Container,
+}
+
+impl Strings {
+    /// What they stand for.
+    pub fn container(&self) -> Container {
+        self.container
+    }
+
+    /// The number of its items; in a map, of its pairs.
+    pub fn items(&self) -> usize {
+        self.count as usize / if self.container == Container::Map { 2 } else { 1 }
+    }
+
+    /// The strings in their order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        Elements::new(&self.encoded, self.count as usize)
+    }
+
+    /// Their bytes, and a few more for each of 128 bytes or longer.
+    pub fn value_bytes(&self) -> u64 {
+        self.encoded.len() as u64 - u64::from(self.count)
+    }
+
+    /// One of its strings as a reply, without a copy.
+    ///
+    /// # Panics
+    /// If `string` is not from [`Strings::iter`].
+    pub fn share(&self, string: &[u8]) -> Reply {
+        Reply::Bulk(self.encoded.slice_ref(string))
+    }
+
+    /// The reply that they stand for.
+    pub fn unpack(&self) -> Reply {
+        let mut all = self.iter().map(|string| self.share(string));
+        match self.container {
+            Container::Array => Reply::Array(all.collect()),
+            Container::Set => Reply::Set(all.collect()),
+            Container::Map => Reply::Map(std::iter::from_fn(|| all.next().zip(all.next())).collect()),
+        }
+    }
+}
+
+/// A longer string is cheaper to share than to copy.
+const COPIED_STRING_BYTES_MAX: usize = 256;
+/// What is copied for one array at most.
+const COPIED_ARRAY_BYTES_MAX: usize = 256 * 1024;
+
+/// An array of strings that come one by one.
+pub(crate) enum StringArray {
+    /// While they are short.
+    Copied(Packer),
+    Shared(Vec<Reply>),
+}
+
+impl StringArray {
+    /// For so many.
+    pub(crate) fn new(count: usize) -> StringArray {
+        StringArray::Copied(Packer::new(count.saturating_mul(32).min(COPIED_ARRAY_BYTES_MAX)))
+    }
+
+    pub(crate) fn push(&mut self, string: &Bytes) {
+        match self {
+            StringArray::Copied(all)
+                if string.len() <= COPIED_STRING_BYTES_MAX && all.bytes() < COPIED_ARRAY_BYTES_MAX =>
+            {
+                all.push(string);
+            }
+            StringArray::Copied(all) => {
+                let before = all.elements().map(Reply::bulk);
+                *self = StringArray::Shared(before.chain([Reply::Bulk(string.clone())]).collect());
+            }
+            StringArray::Shared(all) => all.push(Reply::Bulk(string.clone())),
+        }
+    }
+
+    pub(crate) fn finish(self) -> Result<Reply, ErrorReply> {
+        Ok(match self {
+            StringArray::Copied(all) => {
+                let all = all.into_packed(None)?;
+                Reply::strings(Container::Array, &all, all.iter().rest())
+            }
+            StringArray::Shared(all) => Reply::Array(all),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strings_stand_for_the_reply_with_one_item_for_each() {
+        let words = [&b"a"[..], b"", &[b'x'; 300], b"d"];
+        let all = Packer::of(words.into_iter()).into_packed(None).unwrap();
+        let [a, b, c, d] = words.map(Reply::bulk);
+        let items = vec![a.clone(), b.clone(), c.clone(), d.clone()];
+        for (container, count, plain, empty) in [
+            (Container::Array, 4, Reply::Array(items.clone()), Reply::Array(Vec::new())),
+            (Container::Set, 4, Reply::Set(items), Reply::Set(Vec::new())),
+            (Container::Map, 2, Reply::Map(vec![(a, b), (c, d)]), Reply::Map(Vec::new())),
+        ] {
+            let Reply::Strings(strings) = Reply::strings(container, &all, all.iter().rest()) else {
+                panic!("not packed")
+            };
+            assert_eq!((strings.items(), strings.value_bytes()), (count, plain.value_bytes() + 1));
+            assert_eq!(strings.unpack(), plain);
+            let absent = Packed::default();
+            assert_eq!(Reply::strings(container, &absent, absent.iter().rest()), empty);
+        }
+    }
+
+    #[test]
+    fn an_array_is_copied_only_while_its_strings_are_short_and_few() {
+        let (short, long) = (COPIED_STRING_BYTES_MAX, COPIED_STRING_BYTES_MAX + 1);
+        for (lengths, is_copied) in
+            [(vec![0, short, 3], true), (vec![1, 2, long, 3], false), (vec![short; 1_100], false)]
+        {
+            let strings: Vec<Bytes> =
+                (0..=u8::MAX).cycle().zip(lengths).map(|(byte, length)| vec![byte; length].into()).collect();
+            let mut array = StringArray::new(strings.len());
+            strings.iter().for_each(|string| array.push(string));
+            let found = match array.finish().unwrap() {
+                Reply::Strings(packed) => (packed.unpack(), true),
+                plain => (plain, false),
+            };
+            assert_eq!(found, (Reply::Array(strings.into_iter().map(Reply::Bulk).collect()), is_copied));
+        }
+    }
+
+    /// Every command moves its reply several times, and the limit of a reply counts its items by this size.
+    #[test]
+    fn a_reply_is_five_words_at_most() {
+        assert!(size_of::<Reply>() <= 5 * size_of::<u64>());
     }
 }

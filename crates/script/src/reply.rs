@@ -2,7 +2,7 @@
 
 use crate::meter::Meter;
 use crate::number::to_integer;
-use kvorum_model::{ErrorReply, Reply, decimal_text, double_text};
+use kvorum_model::{Container, ErrorReply, Reply, decimal_text, double_text};
 use mlua::{Lua, Table, Value};
 
 /// How deep the arrays of a script's reply may be nested.
@@ -37,6 +37,16 @@ pub(crate) fn to_lua(lua: &Lua, reply: &Reply, protocol: u8) -> mlua::Result<Val
                 fields.raw_set(to_lua(lua, key, protocol)?, to_lua(lua, value, protocol)?)?;
             }
             named(lua, "map", Value::Table(fields))
+        }
+        Reply::Strings(strings) if three && strings.container() != Container::Array => {
+            to_lua(lua, &strings.unpack(), protocol)
+        }
+        Reply::Strings(strings) => {
+            let table = lua.create_table_with_capacity(strings.iter().len(), 0)?;
+            for (place, bytes) in strings.iter().enumerate() {
+                table.raw_set(place + 1, string(bytes)?)?;
+            }
+            Ok(Value::Table(table))
         }
         Reply::Pairs(pairs) if three => nested(lua, pairs, protocol),
         Reply::ByKey(pairs) => nested(lua, pairs, protocol),
@@ -81,6 +91,9 @@ pub(crate) fn lua_bytes(reply: &Reply) -> usize {
         Reply::Simple(text) => TABLE + STRING + text.len(),
         Reply::Verbatim(text) => 2 * TABLE + STRING + text.len(),
         Reply::Array(items) | Reply::Set(items) => all(items),
+        Reply::Strings(strings) => {
+            TABLE + strings.iter().map(|bytes| ELEMENT + STRING + bytes.len()).sum::<usize>()
+        }
         Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             let pair =
                 |(first, second): &(Reply, Reply)| TABLE + 2 * ELEMENT + lua_bytes(first) + lua_bytes(second);

@@ -324,7 +324,7 @@ fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
         Reply::Set(all) if all.is_empty() => (0, keys()),
         Reply::Map(all) | Reply::Pairs(all) if all.is_empty() => (0, keys()),
         Reply::ByKey(found) => (found.len(), keys().saturating_sub(found.len())),
-        Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) => (keys(), 0),
+        Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::Strings(_) => (keys(), 0),
         _ => (0, 0),
     }
 }

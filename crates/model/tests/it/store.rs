@@ -221,6 +221,7 @@ impl Store {
         loop {
             let outcome = evaluate(run, args, view, self.now_ms, &mut effects);
             match outcome {
+                Ok(Reply::Strings(strings)) => return (strings.unpack(), effects),
                 Ok(reply) => {
                     assert!(!reply.is_error() || effects.is_empty(), "an error with effects: {args:?}");
                     return (reply, effects);
@@ -290,6 +291,7 @@ pub(crate) fn show(reply: &Reply) -> String {
         Reply::Nil => "nil".into(),
         Reply::NilArray => "nil array".into(),
         Reply::Array(all) => format!("[{}]", list(all)),
+        Reply::Strings(strings) => show(&strings.unpack()),
         Reply::Set(all) => format!("~[{}]", list(all)),
         Reply::Map(pairs) | Reply::ByKey(pairs) => {
             let pairs: Vec<_> =

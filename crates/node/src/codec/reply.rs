@@ -13,7 +13,7 @@
 
 use super::bytes::{Bad, Reader, Result, put_bytes, put_count};
 use bytes::{BufMut, BytesMut};
-use kvorum_model::{Audience, ErrorReply, Publication, Reply};
+use kvorum_model::{Audience, Container, ErrorReply, Publication, Reply, Strings};
 
 /// Replies within replies, at most. Commands nest two or three deep, scripts up to 128.
 const DEPTH_MAX: u32 = 136;
@@ -60,6 +60,7 @@ pub(crate) fn put(reply: &Reply, to: &mut BytesMut) {
         Reply::Array(all) => put_all(ARRAY, all, to),
         Reply::Set(all) => put_all(SET, all, to),
         Reply::Map(pairs) => put_pairs(MAP, pairs, to),
+        Reply::Strings(strings) => put_strings(strings, to),
         Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, to),
         Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, to),
         Reply::Publishing(publishing) => {
@@ -96,6 +97,7 @@ pub(crate) fn reply_bytes(reply: &Reply) -> u64 {
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             5 + pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum::<u64>()
         }
+        Reply::Strings(strings) => 5 + 5 * strings.iter().len() as u64 + strings.value_bytes(),
         Reply::Publishing(publishing) => {
             5 + reply_bytes(&publishing.reply)
                 + publishing.messages.iter().map(Publication::bytes).sum::<u64>()
@@ -115,6 +117,20 @@ fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], to: &mut BytesMut) {
     for (first, second) in pairs {
         put(first, to);
         put(second, to);
+    }
+}
+
+/// As the reply that they stand for: every release reads that.
+fn put_strings(strings: &Strings, to: &mut BytesMut) {
+    to.put_u8(match strings.container() {
+        Container::Array => ARRAY,
+        Container::Set => SET,
+        Container::Map => MAP,
+    });
+    put_count(strings.items(), to);
+    for string in strings.iter() {
+        to.put_u8(BULK);
+        put_bytes(string, to);
     }
 }
 

@@ -120,6 +120,7 @@ async fn collections(here: &mut Client, there: &mut Client) {
     assert_eq!(here.call("HRANDFIELD {c}h 2 WITHVALUES").await, Reply::Pairs(pairs));
     assert_eq!(here.call("SADD {c}s x y").await, number(2));
     assert_eq!(there.call("SADD {c}t x").await, number(1));
+    assert_eq!(there.call("SMEMBERS {c}s").await, Reply::Set(vec![bulk("x"), bulk("y")]));
     assert_eq!(there.call("SDIFF {c}s {c}t").await, Reply::Set(vec![bulk("y")]));
     assert_eq!(here.call("SINTERSTORE {c}t {c}s {c}t").await, number(1));
     assert_eq!(there.code("SUNION {c}s other").await, "CROSSSLOT");

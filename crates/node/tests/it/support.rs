@@ -145,7 +145,7 @@ impl Client {
                 self.session.resume(prefetch.run());
             }
         }
-        Ok(replies)
+        Ok(replies.into_iter().map(unpacked).collect())
     }
 
     pub(crate) fn run(&mut self, text: &str) -> Vec<Reply> {
@@ -224,6 +224,14 @@ pub(crate) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Requ
     Request { namespace, spec: resolve(args).unwrap(), args }
 }
 
+/// As a client sees it, who can't tell how the strings of a reply were kept.
+pub(crate) fn unpacked(reply: Reply) -> Reply {
+    match reply {
+        Reply::Strings(strings) => strings.unpack(),
+        other => other,
+    }
+}
+
 /// A reply in short.
 pub(crate) fn show(reply: &Reply) -> String {
     match reply {
@@ -234,6 +242,7 @@ pub(crate) fn show(reply: &Reply) -> String {
         Reply::Bulk(bytes) => bytes.escape_ascii().to_string(),
         Reply::Nil | Reply::NilArray => "nil".into(),
         Reply::Array(parts) => format!("[{}]", parts.iter().map(show).collect::<Vec<_>>().join(" ")),
+        Reply::Strings(strings) => show(&strings.unpack()),
         other => format!("{other:?}"),
     }
 }

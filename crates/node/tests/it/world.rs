@@ -1,5 +1,6 @@
 //! Nodes of a cluster in one process, and connections to them.
 
+use crate::support::unpacked;
 use kvorum_engine::{Clock, SystemClock};
 use kvorum_model::{Args, PackedLimits, Reply, resolve};
 use kvorum_node::{
@@ -138,7 +139,7 @@ impl Client {
         let serving = self.node.serve(&mut self.session, &requests);
         let replies = tokio::time::timeout(TIMEOUT, serving).await.expect("an answer");
         assert_eq!(replies.len(), requests.len());
-        replies
+        replies.into_iter().map(unpacked).collect()
     }
 
     pub(crate) async fn call(&mut self, line: &str) -> Reply {
@@ -152,7 +153,10 @@ impl Client {
     pub(crate) async fn exec(&mut self, lines: &str, watched: &Watched) -> Served {
         let words: Vec<Vec<&[u8]>> = lines.split(" · ").map(words).collect();
         let requests: Vec<_> = words.iter().map(|words| request(self.namespace, words)).collect();
-        self.node.serve_transaction(&mut self.session, &requests, watched).await
+        match self.node.serve_transaction(&mut self.session, &requests, watched).await {
+            Served::Done(replies) => Served::Done(replies.into_iter().map(unpacked).collect()),
+            other => other,
+        }
     }
 
     /// Watches a key of the namespace.

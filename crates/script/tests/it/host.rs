@@ -136,6 +136,7 @@ pub(crate) fn show(reply: &Reply) -> String {
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             list(pairs.iter().flat_map(|(key, value)| [show(key), show(value)]).collect())
         }
+        Reply::Strings(strings) => show(&strings.unpack()),
         Reply::ByKey(pairs) => {
             list(pairs.iter().map(|(key, value)| list(vec![show(key), show(value)])).collect())
         }

@@ -239,6 +239,7 @@ fn add(to: &mut JsonText, reply: Reply) {
         Reply::Bulk(bytes) => to.push_bytes(&bytes),
         Reply::Nil | Reply::NilArray => to.push("null"),
         Reply::Array(all) | Reply::Set(all) => add_all(to, all),
+        Reply::Strings(strings) => add(to, strings.unpack()),
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             add_all(to, pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value])).collect());
         }

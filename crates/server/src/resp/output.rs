@@ -206,6 +206,15 @@ impl Output {
                 self.write_length(&reply, count, protocol);
                 self.write_items(reply, protocol);
             }
+            Reply::Strings(strings) => {
+                writer::strings_length(&mut self.buffer, &strings, protocol);
+                for string in strings.iter() {
+                    match self.buffer.len() + string.len() < PIECE_BYTES {
+                        true => writer::bulk(&mut self.buffer, string),
+                        false => self.write(strings.share(string), protocol),
+                    }
+                }
+            }
             Reply::ByKey(pairs) => {
                 writer::by_key_length(&mut self.buffer, pairs.len(), protocol);
                 for (key, value) in pairs {

@@ -1,6 +1,6 @@
 //! Serializes replies in RESP2 or RESP3.
 
-use kvorum_model::{Reply, decimal_text, double_text};
+use kvorum_model::{Container, Reply, Strings, decimal_text, double_text};
 use kvorum_node::StringForm;
 
 /// The protocol's version, chosen by `HELLO`.
@@ -55,6 +55,10 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
                 write(out, key, protocol);
                 write(out, value, protocol);
             }
+        }
+        Reply::Strings(strings) => {
+            strings_length(out, strings, protocol);
+            strings.iter().for_each(|string| bulk(out, string));
         }
         Reply::Pairs(pairs) => {
             pairs_length(out, pairs.len(), protocol);
@@ -122,6 +126,15 @@ pub(crate) fn length(out: &mut Vec<u8>, kind: u8, count: usize) {
 /// Appends the header of a set.
 pub(crate) fn set_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) {
     length(out, if protocol == Protocol::Three { b'~' } else { b'*' }, count);
+}
+
+/// Appends the header of what the strings stand for.
+pub(crate) fn strings_length(out: &mut Vec<u8>, strings: &Strings, protocol: Protocol) {
+    match strings.container() {
+        Container::Array => length(out, b'*', strings.items()),
+        Container::Set => set_length(out, strings.items(), protocol),
+        Container::Map => map_length(out, strings.items(), protocol),
+    }
 }
 
 /// Appends the header of a push message.

@@ -180,3 +180,24 @@ fn a_transaction_has_scripts_too() {
         ("MGET a b", "*2|$1|2|$1|1|"),
     ]);
 }
+
+#[test]
+fn scripts_and_transactions_read_whole_collections_in_both_protocols() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("HSET h a 1 b 2", ":2|"), ("SADD s x", ":1|"), ("RPUSH l p q r", ":3|")]);
+    let (hash, set, list) = ("$1|a|$1|1|$1|b|$1|2|", "$1|x|", "$1|q|$1|r|");
+    let read = "local h, s, l = redis.call('HGETALL', 'h'), redis.call('SMEMBERS', 's'), redis.call('LRANGE', 'l', 1, -1)";
+    let all = format!("*3|*4|{hash}*1|{set}*2|{list}");
+    assert_eq!(eval(&mut client, &format!("{read} return {{h, s, l}}"), "3 h s l"), all);
+    let typed = format!("redis.setresp(3) {read} return {{h.map.b, s.set.x and 1, l}}");
+    assert_eq!(eval(&mut client, &typed, "3 h s l"), format!("*3|$1|2|:1|*2|{list}"));
+    assert!(client.call("HELLO 3").starts_with('%'));
+    client.script(&[
+        ("MULTI", "+OK|"),
+        ("HGETALL h", "+QUEUED|"),
+        ("SMEMBERS s", "+QUEUED|"),
+        ("LRANGE l 1 -1", "+QUEUED|"),
+        ("EXEC", &format!("*3|%2|{hash}~1|{set}*2|{list}")),
+    ]);
+}

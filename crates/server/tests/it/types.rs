@@ -1,6 +1,6 @@
 //! Values of other types than strings, over RESP2 and RESP3.
 
-use crate::client::{start, start_in};
+use crate::client::{encode, start, start_in};
 use crate::openapi::Api;
 use serde_json::json;
 use std::sync::Arc;
@@ -175,4 +175,20 @@ fn http_names_the_type_that_a_key_holds() {
     assert_eq!(api.ask("PUT /v1/ns/0/keys/h", "", b"x").status, 200, "as SET does");
     assert_eq!(api.ask("GET /v1/ns/0/keys/h", "", b"").body, b"x");
     assert_eq!(api.ask("DELETE /v1/ns/0/keys/s", "", b"").json()["deleted"], 1);
+}
+
+#[test]
+fn values_of_a_hash_may_be_longer_than_the_pieces_of_the_output() {
+    let server = start();
+    let mut client = server.connect();
+    let (long, longer) = ("l".repeat(200_000), "m".repeat(300_000));
+    client.send(&encode(&[b"HSET", b"h", b"a", long.as_bytes(), b"b", longer.as_bytes(), b"c", b""]));
+    assert_eq!(client.reply(), ":3|");
+    // Within a transaction a reply is made at once, not page by page.
+    client.script(&[("MULTI", "+OK|"), ("HGETALL h", "+QUEUED|"), ("HLEN h", "+QUEUED|")]);
+    let mut told = client.call("EXEC");
+    for pair in [format!("$1|a|$200000|{long}|"), format!("$1|b|$300000|{longer}|"), "$1|c|$0||".to_owned()] {
+        told = told.replacen(&pair, "pair|", 1);
+    }
+    assert!(told == "*2|*6|pair|pair|pair|:3|", "{told:.200}");
 }

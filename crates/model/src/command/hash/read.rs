@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::element::{LongReply, Part, Told};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
-use crate::reply::Reply;
+use crate::reply::{Container, Reply};
 use crate::view::TAG_HASH;
 
 /// The value of a field.
@@ -66,8 +66,7 @@ pub(super) fn hlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 
 pub(super) fn hgetall<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let hash = context.collection(args.at(1), TAG_HASH)?;
-    let shared = |(field, value)| (Reply::Bulk(hash.share(field)), Reply::Bulk(hash.share(value)));
-    Ok(Reply::Map(hash.pairs().map(shared).collect()))
+    Ok(Reply::strings(Container::Map, &hash, hash.iter().rest()))
 }
 
 pub(super) fn hkeys<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

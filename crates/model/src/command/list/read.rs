@@ -7,7 +7,7 @@ use crate::element::{List, LongReply};
 use crate::error::{ErrorReply, Stop};
 use crate::number;
 use crate::packed::Packed;
-use crate::reply::Reply;
+use crate::reply::{Container, Reply, StringArray};
 
 pub(super) fn llen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     Ok(Reply::count(context.list(args.at(1))?.len()))
@@ -37,19 +37,21 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) => {
-            let (mut elements, mut fits) = (Vec::with_capacity(wanted.len()), Ok(()));
+            let (mut elements, mut fits) = (StringArray::new(wanted.len()), Ok(()));
             list.visit(context, wanted, false, &mut |element| {
                 if fits.is_ok() {
                     fits = room.take(element.len());
-                    elements.push(Reply::Bulk(element.clone()));
+                    elements.push(element);
                 }
             })?;
             fits?;
-            return Ok(Reply::Array(elements));
+            return Ok(elements.finish()?);
         }
     };
-    let elements = from(&list, wanted.start).take(wanted.len());
-    Ok(Reply::Array(elements.map(|element| Reply::Bulk(list.share(element))).collect()))
+    let first = from(&list, wanted.start);
+    let mut behind = first.clone();
+    behind.by_ref().take(wanted.len()).for_each(drop);
+    Ok(Reply::strings(Container::Array, &list, first.until(&behind)))
 }
 
 pub(super) fn tell_range<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {

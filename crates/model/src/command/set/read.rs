@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::element::{LongReply, Part, Told};
 use crate::error::Stop;
-use crate::reply::Reply;
+use crate::reply::{Container, Reply};
 use crate::view::TAG_SET;
 
 pub(super) fn scard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -34,7 +34,7 @@ pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 
 pub(super) fn smembers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let set = context.collection(args.at(1), TAG_SET)?;
-    Ok(Reply::Set(set.iter().map(|member| Reply::Bulk(set.share(member))).collect()))
+    Ok(Reply::strings(Container::Set, &set, set.iter().rest()))
 }
 
 pub(super) fn tell_members<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
