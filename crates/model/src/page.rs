@@ -89,7 +89,8 @@ In a cluster no value has more than 61 MiB, and no write or undivided reply more
 
 Some commands take longer than in Redis, as they read a whole large collection: `RENAME` to a key of another shard, which copies it (within a hash tag it does
 not), `SINTERCARD` and `ZINTERCARD` with `LIMIT` if all sets are large, and `SORT … BY nosort LIMIT`. One that needs more of a collection than the caches hold
-may not end while that is written without a pause; replies that are made page by page always do.
+is read anew whenever others have written to that meanwhile. Once it has read eight times the limit of a reply in vain it is refused, and has changed
+nothing. Replies that are made page by page never are.
 
 A client may write a whole pipeline before it reads the first reply: the server reads on as far as these limits go. Beyond them it waits for the
 client to read; one that does not is closed after 5 seconds. If all clients together are at their limit, new requests wait; if that does not help

@@ -18,6 +18,9 @@ use std::time::Duration;
 /// Values are read ahead for the requests behind the blocked one up to this size, all together.
 const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 
+/// A request is refused once it has read so many times the limit of a reply in vain. One whose elements stay in the caches loses three reads or so.
+const LOST_REPLIES_MAX: u64 = 8;
+
 /// Longer values are stored apart, not in blocks with others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
 
@@ -88,6 +91,8 @@ pub struct Fetched {
     elements: Vec<FetchedElements>,
     /// How often elements were of no use, as their collection was written meanwhile.
     pub(crate) lost_reads: u32,
+    /// The bytes of those elements.
+    lost_bytes: u64,
     /// How often sorted sets were scanned for the request.
     pub(crate) rank_scans: usize,
     /// The same of windows of a set.
@@ -133,6 +138,12 @@ pub(crate) struct FetchedElements {
     /// They count only while their collection is not written.
     pub(crate) mark: Option<u64>,
     _interest: Option<Interest>,
+}
+
+impl FetchedElements {
+    fn bytes(&self) -> u64 {
+        self.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+    }
 }
 
 impl FetchedKey {
@@ -209,9 +220,7 @@ impl Prefetch {
         fetched.error = done.err();
         fetched
     }
-}
 
-impl Prefetch {
     /// Whether the request needs elements that are better read page by page, if it can be answered so.
     pub fn reads_many(&self) -> bool {
         matches!(&self.job.0, Work::Elements(all) if all.iter().any(|(wanted, _)| wanted.are_many()))
@@ -225,6 +234,7 @@ impl Fetched {
             keys: Vec::new(),
             elements: Vec::new(),
             lost_reads: 0,
+            lost_bytes: 0,
             rank_scans: 0,
             window_scans: 0,
             latched: false,
@@ -262,11 +272,8 @@ impl Fetched {
 
     /// Bytes of the values that were read.
     pub fn value_bytes(&self) -> u64 {
-        let of_elements = |found: &FetchedElements| {
-            found.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>()
-        };
         let keys = self.keys.iter().map(FetchedKey::value_bytes).sum::<u64>();
-        keys + self.elements.iter().map(of_elements).sum::<u64>()
+        keys + self.elements.iter().map(FetchedElements::bytes).sum::<u64>()
     }
 
     /// The time by which all keys were read, if the item that comes next is still the same.
@@ -318,7 +325,8 @@ impl Fetched {
     /// Drops the elements of a collection that has been written since they were read.
     fn forget_outdated(&mut self, collection: (NamespaceId, &[u8]), mark: Option<u64>) {
         if self.first_of(collection).is_some_and(|found| found.mark != mark) {
-            self.elements.retain(|found| found.wanted.collection() != collection);
+            let lost = self.elements.extract_if(.., |found| found.wanted.collection() == collection);
+            self.lost_bytes += lost.map(|found| found.bytes()).sum::<u64>();
             self.lost_reads += 1;
         }
     }
@@ -334,6 +342,12 @@ impl Fetched {
             self.forget_outdated(wanted.collection(), interest.as_ref().map(|interest| interest.mark));
         }
         let (mut bytes, bytes_max) = (self.value_bytes(), local.limits.reply_bytes_max);
+        if self.lost_bytes / LOST_REPLIES_MAX > bytes_max {
+            self.elements.clear();
+            return Err(Error::TooLarge(
+                "the command has changed nothing: it needs more of a collection than the caches hold, while others keep writing to it".into(),
+            ));
+        }
         let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
         for (wanted, (tree, interest)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);

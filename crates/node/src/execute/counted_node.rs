@@ -24,9 +24,20 @@ impl Side {
     }
 
     pub(super) fn with_memory(bytes: u64) -> Side {
+        Side::on(SimFs::new(1), bytes)
+    }
+
+    /// One whose system keeps nothing of the files in its cache.
+    pub(super) fn cold(memory_bytes: u64) -> Side {
+        let fs = SimFs::new(1);
+        fs.set_cold_reads(1);
+        Side::on(fs, memory_bytes)
+    }
+
+    fn on(fs: SimFs, bytes: u64) -> Side {
         let mut settings = NodeSettings::new("/data");
         settings.memory_bytes = bytes;
-        let storage = Parts::new(Arc::new(SimFs::new(1)), TestClock::at(1_780_000_000_000));
+        let storage = Parts::new(Arc::new(fs), TestClock::at(1_780_000_000_000));
         let parts = NodeParts { storage, seed: 1, background_threads: false };
         Side { node: Node::open_with(settings, parts).unwrap(), session: Session::new() }
     }

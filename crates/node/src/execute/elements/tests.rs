@@ -185,3 +185,28 @@ fn a_long_command_ends_although_its_collection_is_written_during_each_read() {
         assert_eq!(reply, Reply::count(members));
     }
 }
+
+// Under the latch a command looks only at what is in memory. One whose elements had left the caches again by then read them for ever.
+#[test]
+fn a_long_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
+    let (mut side, mut session) = (Side::cold(1 << 20), Session::new());
+    let elements = vec!["e".repeat(1_000); 40].join(" ");
+    for _ in 0..100 {
+        assert!(!side.run(&format!("RPUSH l {elements}")).is_error());
+    }
+    let (sort, mut reads) = ("SORT l ALPHA LIMIT 0 1 STORE t", 0);
+    let words: Vec<_> = sort.split(' ').map(str::as_bytes).collect();
+    let reply = loop {
+        match side.begin(&mut session, &words) {
+            Ok(reply) => break reply,
+            Err(prefetch) => session.resume(prefetch.run()),
+        }
+        reads += 1;
+        assert!(reads < 30, "it does not end");
+        assert_eq!(side.run("RPUSH l new"), Reply::count(4_000 + reads));
+    };
+    let is_told = reply.error().is_some_and(|error| error.text().contains("others keep writing"));
+    assert!(is_told, "{reply:?} after {reads} reads");
+    assert_eq!(side.run("EXISTS t"), Reply::Integer(0));
+    assert_eq!(side.run(sort), Reply::Integer(1), "once the others pause");
+}
