@@ -54,7 +54,7 @@ pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
 pub use notice::{EventClasses, Listeners, Notices};
 pub use number::{parse_i64, parse_u64};
-pub use packed::PACKED_BYTES_MAX;
+pub use packed::{PACKED_BYTES_MAX, PackedLimits};
 pub use page::coming_from_redis;
 pub use publication::{Audience, CHANNEL_BYTES_MAX, Publication, Publishing, check_channel};
 pub use rdb::{dumped_libraries, restored_libraries};
@@ -68,6 +68,6 @@ pub use spec::{
 };
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
 pub use view::{
-    Label, Meta, PackedLimits, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET,
-    TAG_SORTED_SET, TAG_STREAM, TAG_STRING, View, WholeRead, Window, gone_since, type_name,
+    Label, Meta, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET,
+    TAG_STREAM, TAG_STRING, View, WholeRead, Window, gone_since, type_name,
 };

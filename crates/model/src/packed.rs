@@ -26,7 +26,6 @@
 //! ```
 
 use crate::error::{Cause, ErrorReply};
-use crate::view::PackedLimits;
 use bytes::Bytes;
 
 /// Longest value that a collection may have, in bytes: a write copies all of it.
@@ -42,6 +41,21 @@ const LENGTH_BITS: u32 = 7;
 const MORE: u8 = 1 << LENGTH_BITS;
 /// Bytes of the longest length that is read: 2³² − 1 and more are none.
 const LENGTH_BYTES_MAX: usize = 5;
+
+/// The size up to which a collection is packed. Beyond either limit it is expanded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PackedLimits {
+    /// Bytes of its value.
+    pub bytes_max: usize,
+    /// Elements; fields and members each count once.
+    pub elements_max: usize,
+}
+
+impl Default for PackedLimits {
+    fn default() -> Self {
+        PackedLimits { bytes_max: 1024, elements_max: 128 }
+    }
+}
 
 /// Why a value is no packed collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

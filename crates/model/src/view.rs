@@ -3,6 +3,7 @@
 use crate::effects::Effects;
 use crate::element::{Anchor, ElementKey, ElementRange, TreeKey, Visit};
 use crate::error::{ErrorReply, Stop};
+use crate::packed::PackedLimits;
 use crate::reply::Reply;
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -242,21 +243,6 @@ pub enum WholeRead {
 
 /// Makes a random part of a set's members that is expected to have so many.
 pub type Window<'w, 'k> = &'w dyn Fn(usize) -> ElementRange<'k>;
-
-/// The size up to which a collection is packed. Beyond either limit it is expanded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PackedLimits {
-    /// Bytes of its value.
-    pub bytes_max: usize,
-    /// Elements; fields and members each count once.
-    pub elements_max: usize,
-}
-
-impl Default for PackedLimits {
-    fn default() -> Self {
-        PackedLimits { bytes_max: 1024, elements_max: 128 }
-    }
-}
 
 /// One execution of a script.
 #[derive(Debug, Clone, Copy)]
