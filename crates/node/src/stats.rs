@@ -123,9 +123,9 @@ fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
         ("read_sources_max", stats.sources_max),
         ("cache_misses", stats.cache_misses),
     ];
-    figures.extend(memory(&stats));
-    figures.extend(disk(&stats));
-    figures.extend(levels(&stats));
+    figures.extend(memory(stats));
+    figures.extend(disk(stats));
+    figures.extend(levels(stats));
     figures
 }
 
