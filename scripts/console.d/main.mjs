@@ -26,9 +26,6 @@ const SERIES = "reads,writes,command_p50,command_p99,command_p999,commit_p99,log
 const ASKED = [["status?scope=cluster", 2], [`status/history?scope=cluster&minutes=2&series=${SERIES}`, 10]];
 /** What that may cost all nodes together, as a part of one core. */
 const COST_MAX = 0.001;
-/** The least of requests takes up to so much processor time on a calm machine. Where it takes more, so does everything, and the limit grows alike. */
-const LEAST = "healthz";
-const LEAST_MS = 0.1;
 /** The median of so many rounds counts: a flush, or another program on the machine, can double the processor time of one. */
 const COST_ROUNDS = 9;
 const COST_REQUESTS = 100;
@@ -195,22 +192,19 @@ async function cost(_, nodes) {
       return { cpu: spent() - before, time: Date.now() - begun };
     };
     const idle = await during(() => new Promise((done) => setTimeout(done, 5000)));
-    const each = async (path) => {
-      const { cpu, time } = await during(async () => {
-        for (let number = 0; number < COST_REQUESTS; number += 1) await (await fetch(`http://127.0.0.1:${nodes[0].http}/${path}`)).text();
-      });
-      return (cpu - (idle.cpu / idle.time) * time) / COST_REQUESTS;
-    };
-    const [parts, leasts] = [[], []];
-    for (let round = 0; round < COST_ROUNDS; round += 1) {
-      let part = 0;
-      for (const [path, seconds] of ASKED) part += (await each(`v1/${path}`)) / (seconds * 1000);
-      parts.push(part);
-      leasts.push(await each(LEAST));
+    let part = 0;
+    for (const [path, seconds] of ASKED) {
+      const rounds = [];
+      for (let round = 0; round < COST_ROUNDS; round += 1) {
+        const { cpu, time } = await during(async () => {
+          for (let number = 0; number < COST_REQUESTS; number += 1) await (await fetch(`http://127.0.0.1:${nodes[0].http}/v1/${path}`)).text();
+        });
+        rounds.push((cpu - (idle.cpu / idle.time) * time) / COST_REQUESTS);
+      }
+      part += rounds.sort((one, other) => one - other)[COST_ROUNDS >> 1] / (seconds * 1000);
     }
-    const [part, least] = [parts, leasts].map((rounds) => rounds.sort((one, other) => one - other)[COST_ROUNDS >> 1]);
-    const said = `${(part * 100).toFixed(3)} % of a core, where /${LEAST} takes ${least.toFixed(3)} ms`;
-    assert.ok(part < COST_MAX * Math.max(1, least / LEAST_MS), said);
+    const said = `${(part * 100).toFixed(3)} % of a core`;
+    assert.ok(part < COST_MAX, said);
     return said;
   });
 }
