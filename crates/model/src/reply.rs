@@ -125,7 +125,7 @@ pub enum Container {
     Map,
 }
 
-/// One or more strings in one piece of memory. A reply for each of them would cost more than the rest of its command.
+/// One or more strings in one piece of memory. A reply for each of them would cost nearly as much as the rest of its command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Strings {
     encoded: Bytes,
