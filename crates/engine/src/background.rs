@@ -50,6 +50,7 @@ fn keep_log(shared: &Shared) {
     while shared.signals.pause(LOG_TURN) {
         look_at_space(shared);
         shared.log.maintain();
+        shared.fit_rows();
         if let Err(error) = shared.persist_floors() {
             tracing::warn!(%error, "floors could not be made durable");
         }

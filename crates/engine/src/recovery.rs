@@ -106,6 +106,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     if let Some(torn) = &replayed.torn {
         tell_torn(torn, replayed.next_sequence - 1);
     }
+    shared.fit_rows();
     ballast::hold_back_what_is_free(&*fs, path, shared.settings.disk_reserve_bytes);
     if shared.settings.wal_retention == WalRetention::All {
         // A crash may have come between a change of the trees' names and this.

@@ -84,6 +84,16 @@ impl Shared {
         }
     }
 
+    /// Gives the hot rows more memory if the data has outgrown them. They are empty afterwards.
+    pub(crate) fn fit_rows(&self) {
+        let Some(rows) = self.rows.as_ref().filter(|rows| rows.can_grow()) else { return };
+        let data_bytes = self.tree_states().iter().map(|tree| size(&tree.sources.load()).1).sum();
+        if let Some(part_bytes) = rows.part_bytes_for(data_bytes) {
+            let _writer = self.writer.lock();
+            rows.grow(part_bytes);
+        }
+    }
+
     /// Reads some more keys into hot rows, if it pays. Answers whether there is more to do now.
     pub(crate) fn warm_some(&self) -> bool {
         let Some(rows) = &self.rows else { return false };
@@ -118,6 +128,7 @@ impl Shared {
         if cost < self.warming.look_at.load(Relaxed) {
             return Vec::new();
         }
+        self.fit_rows();
         let trees = self.tree_states();
         let (entries, bytes) = trees
             .iter()

@@ -182,6 +182,7 @@ impl Store {
         self.shared.check_open()?;
         background::look_at_space(&self.shared);
         self.shared.log.maintain();
+        self.shared.fit_rows();
         if background::turn(&self.shared)? {
             return Ok(true);
         }

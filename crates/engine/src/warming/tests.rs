@@ -167,3 +167,23 @@ fn what_writers_ask_for_is_no_reason_to_read_ahead() {
     (KEYS / 2..KEYS).for_each(|key| assert_eq!(version(&tree, key), Some(1)));
     assert!(lookups(&store) - before >= u64::from(KEYS / 2));
 }
+
+#[test]
+fn hot_rows_grow_with_the_data_and_start_at_that_size_after_a_restart() {
+    let (dir, store, tree) = store(4 << 30);
+    let room = |store: &Store| store.shared.rows.as_ref().unwrap().log_bytes();
+    let small = room(&store);
+    put(&store, &tree, 0..KEYS, 1);
+    assert_eq!(version(&tree, 0), Some(1));
+    let mut batch = Batch::new();
+    (KEYS..KEYS + 20_000)
+        .for_each(|key| batch.put(&tree, &key.to_be_bytes(), 2, &[0; 1000], Attributes::default()));
+    store.write(&batch, Durability::Buffered).unwrap().wait().unwrap();
+    store.run_background().unwrap();
+    assert!(room(&store) > 2 * small && room(&store) < 128 << 20, "{} bytes", room(&store));
+    put(&store, &tree, 0..1, 3);
+    assert_eq!((version(&tree, 0), version(&tree, 1)), (Some(3), Some(1)));
+    let settings = store.settings().clone();
+    drop((store, tree));
+    assert!(room(&Store::open(dir.path().join("store"), settings, Parts::real()).unwrap()) > 2 * small);
+}

@@ -15,6 +15,9 @@
 //! - **Sequence and expiry** are in the row: replies rest on the one, and the caller compares the other with its time.
 //!
 //! The memory is a number of parts. [`Rows::resize`] gives up whole parts when something else needs their memory, and makes new ones later.
+//!
+//! The index is touched at random, so all of it soon becomes resident. Therefore the parts start small, and [`Rows::grow`]
+//! replaces them with larger ones as the store's data grows.
 
 mod era;
 mod large_pages;
@@ -42,6 +45,12 @@ const PARTS: usize = 16;
 /// Parts that stay whatever else needs memory.
 const PARTS_MIN: usize = PARTS / 4;
 
+/// The size of a part in a small store. Such a part gets no huge pages.
+const PART_BYTES_FIRST: u64 = 2 << 20;
+/// Parts grow when they have less than this multiple of the data's size, to twice that multiple. The spare room
+/// holds the rows of keys that were written and read again.
+const ROOM_FACTOR: u64 = 2;
+
 /// Adds what belongs before a value of some length.
 pub(crate) type Begin<'a> = dyn Fn(&mut Vec<u8>, usize) + 'a;
 
@@ -50,8 +59,10 @@ type Parts = [Option<Arc<Part>>; PARTS];
 /// The hot rows of a store.
 pub(crate) struct Rows {
     parts: ArcSwap<Parts>,
-    part_bytes: u64,
-    /// How often the number of parts has changed.
+    /// The size of each part now.
+    part_bytes: AtomicU64,
+    part_bytes_max: u64,
+    /// How often parts were replaced.
     resized: AtomicU64,
     /// Its blocks give way as rows fill their memory.
     cache: Arc<Cache>,
@@ -72,11 +83,13 @@ fn part(parts: &Parts, hash: u64) -> Option<&Part> {
 impl Rows {
     /// Rows that take at most so many bytes with their index; none at all if they are too few.
     pub(crate) fn new(bytes_max: u64, cache: &Arc<Cache>) -> Option<Rows> {
-        let part_bytes = bytes_max / PARTS as u64;
+        let part_bytes_max = bytes_max / PARTS as u64;
+        let part_bytes = part_bytes_max.min(PART_BYTES_FIRST);
         let parts: Parts = std::array::from_fn(|_| Part::new(part_bytes, 0).map(Arc::new));
         parts.iter().all(Option::is_some).then(|| Rows {
             parts: ArcSwap::from_pointee(parts),
-            part_bytes,
+            part_bytes: AtomicU64::new(part_bytes),
+            part_bytes_max,
             resized: AtomicU64::new(0),
             cache: Arc::clone(cache),
         })
@@ -166,28 +179,57 @@ impl Rows {
 
     /// How many parts there may be when rows may take so many bytes; none if that changes too little to lose rows or make new parts for it.
     pub(crate) fn parts_for(&self, bytes: u64) -> Option<usize> {
-        let wanted = usize::try_from(bytes / self.part_bytes).unwrap_or(PARTS).clamp(PARTS_MIN, PARTS);
-        let count = self.parts.load().iter().flatten().count();
+        let wanted =
+            usize::try_from(bytes / self.part_bytes.load(Relaxed)).unwrap_or(PARTS).clamp(PARTS_MIN, PARTS);
+        let count = self.count();
         (wanted < count || wanted > count + 1 || (wanted == PARTS && count < PARTS)).then_some(wanted)
     }
 
     /// Gives up parts or makes new ones. The caller holds the writer's lock: a batch has its marks in the parts that were there when it began.
     pub(crate) fn resize(&self, count: usize) {
+        let kept = count.min(self.count());
+        self.replace_parts(kept, count);
+    }
+
+    /// Whether the parts are smaller than the memory setting allows.
+    pub(crate) fn can_grow(&self) -> bool {
+        self.part_bytes.load(Relaxed) < self.part_bytes_max
+    }
+
+    /// The size that parts should grow to for data whose rows take `data_bytes`; `None` if they need not grow.
+    pub(crate) fn part_bytes_for(&self, data_bytes: u64) -> Option<u64> {
+        let (now, needed) = (self.part_bytes.load(Relaxed), data_bytes / PARTS as u64 * ROOM_FACTOR);
+        (now < needed.min(self.part_bytes_max)).then(|| (2 * needed).min(self.part_bytes_max))
+    }
+
+    /// Replaces all parts with empty ones of this size. The caller holds the writer's lock, as for [`Rows::resize`].
+    pub(crate) fn grow(&self, part_bytes: u64) {
+        if self.part_bytes.fetch_max(part_bytes, Relaxed) < part_bytes {
+            self.replace_parts(0, self.count());
+        }
+    }
+
+    /// Keeps the first `kept` parts, and adds empty ones up to `count`.
+    fn replace_parts(&self, kept: usize, count: usize) {
         let born = self.resized.fetch_add(1, Relaxed) + 1;
         let before = self.parts.load_full();
         let next = std::array::from_fn(|at| match &before[at] {
             _ if at >= count => None,
-            Some(part) => Some(Arc::clone(part)),
-            None => Part::new(self.part_bytes, born).map(Arc::new),
+            Some(part) if at < kept => Some(Arc::clone(part)),
+            _ => Part::new(self.part_bytes.load(Relaxed), born).map(Arc::new),
         });
         // First: a reader may hold the parts from before.
-        before.iter().skip(count).flatten().for_each(|part| part.give_up());
+        before.iter().skip(kept).flatten().for_each(|part| part.give_up());
         self.parts.store(Arc::new(next));
+    }
+
+    fn count(&self) -> usize {
+        self.parts.load().iter().flatten().count()
     }
 
     /// What all rows together may take now, in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
-        self.parts.load().iter().flatten().map(|part| part.log_bytes()).sum()
+        self.count() as u64 * Part::log_bytes(self.part_bytes.load(Relaxed))
     }
 
     /// Bytes of memory that are in use.

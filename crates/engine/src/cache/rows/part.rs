@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicU64,
-    Ordering::{Acquire, Relaxed, Release, SeqCst},
+    Ordering::{self, Acquire, Relaxed, Release, SeqCst},
     fence,
 };
 use zerocopy::FromZeros;
@@ -48,6 +48,8 @@ pub(super) struct Part {
     filling: Mutex<Filling>,
     resident_bytes: AtomicU64,
     growth_bytes: u64,
+    /// Added to the stamps of the lines, so that a stamp of an earlier part matches none of this one.
+    first_stamp: u64,
 }
 
 #[derive(Default)]
@@ -72,7 +74,7 @@ fn is_of(slot: u64, hash: u64) -> bool {
 }
 
 impl Part {
-    /// A part of so many bytes; none if they are too few. Its stamps begin at `born`: what was looked for before is not kept here.
+    /// A part of so many bytes; none if they are too few. `born` must exceed that of the part that it replaces.
     pub(super) fn new(bytes: u64, born: u64) -> Option<Part> {
         let lines_count = (bytes / INDEX_SHARE / (LINE as u64 * 8)).max(1);
         let log = (bytes / 8).saturating_sub(lines_count * LINE as u64);
@@ -85,7 +87,7 @@ impl Part {
         let log = zeroed(log)?;
         large_pages::ask_for(&lines);
         let growth_bytes = if large_pages::ask_for(&log) { LARGE_PAGE_BYTES } else { GROWTH_BYTES };
-        let part = Part {
+        Some(Part {
             lines,
             aligned,
             lines_count,
@@ -94,15 +96,13 @@ impl Part {
             filling: Mutex::default(),
             resident_bytes: AtomicU64::new(0),
             growth_bytes,
-        };
-        if born > 0 {
-            part.all_lines().for_each(|line| line[0].store(born << 32, Relaxed));
-        }
-        Some(part)
+            first_stamp: born << 32,
+        })
     }
 
-    fn all_lines(&self) -> impl Iterator<Item = &Line> {
-        self.lines.get(self.aligned..).unwrap_or_default().as_chunks::<LINE>().0.iter()
+    #[inline]
+    fn stamp_of(&self, line: &Line, order: Ordering) -> u64 {
+        line[0].load(order).wrapping_add(self.first_stamp)
     }
 
     #[inline]
@@ -132,7 +132,7 @@ impl Part {
         mut take: impl FnMut(&[AtomicU64], usize) -> T,
     ) -> (Known<T>, Option<u64>) {
         let Some(line) = self.line(key.hash) else { return (Known::Unknown(None), None) };
-        let stamp = line[0].load(Acquire);
+        let stamp = self.stamp_of(line, Acquire);
         let stamp = (stamp & 1 == 0).then_some(stamp);
         for slot in &line[1..] {
             let slot = slot.load(Acquire);
@@ -154,7 +154,7 @@ impl Part {
 
     /// The stamp of a key's line; none while one of its keys is written.
     pub(super) fn stamp(&self, hash: u64) -> Option<u64> {
-        Some(self.line(hash)?[0].load(Acquire)).filter(|stamp| stamp & 1 == 0)
+        Some(self.stamp_of(self.line(hash)?, Acquire)).filter(|stamp| stamp & 1 == 0)
     }
 
     /// Keeps an answer that was looked for under a stamp, if no write has moved it. That a key has no value is kept only when it was asked for twice.
@@ -168,7 +168,7 @@ impl Part {
     ) -> bool {
         let (Some(line), Some(need)) = (self.line(key.hash), key.words_of(answer)) else { return false };
         let mut filling = self.filling.lock();
-        let holds = || line[0].load(Relaxed) == stamp || is_mutated(Mutation::RowKeptAfterWrite);
+        let holds = || self.stamp_of(line, Relaxed) == stamp || is_mutated(Mutation::RowKeptAfterWrite);
         if !holds() {
             return false;
         }
@@ -282,9 +282,9 @@ impl Part {
         }
     }
 
-    /// What its rows may take.
-    pub(super) fn log_bytes(&self) -> u64 {
-        self.log.len() as u64 * 8
+    /// The bytes that rows may take in a part of this size.
+    pub(super) fn log_bytes(bytes: u64) -> u64 {
+        bytes - bytes / INDEX_SHARE
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {

@@ -178,3 +178,23 @@ fn too_little_memory_is_no_cache() {
     let cache = Arc::new(Cache::new(CacheSettings { bytes_max: 1 << 20, open_files_max: 1 }));
     assert!(Rows::new(10_000, &cache).is_none());
 }
+
+/// The index was sized by the memory setting and touched at random: 1 MB of data took 260 MB of memory.
+#[test]
+fn memory_follows_the_data_and_not_the_setting() {
+    let rows = rows(4 << 30);
+    let keys: Vec<_> = (0..10_000_u32).map(u32::to_le_bytes).collect();
+    keys.iter().for_each(|key| keep(&rows, key, &[0; 100]));
+    assert_eq!(rows.part_bytes_for(2 << 20), None);
+    assert!(rows.bytes() < 8 << 20, "{} bytes", rows.bytes());
+    let old_stamp = rows.stamp(key_hash(&keys[0])).unwrap();
+    rows.grow(rows.part_bytes_for(100 << 20).unwrap());
+    assert!((200 << 20..=400 << 20).contains(&rows.log_bytes()), "{} bytes", rows.log_bytes());
+    assert_eq!(rows.part_bytes_for(150 << 20), None, "each growth loses the rows, so it must be rare");
+    assert!(!rows.keep(&of(&keys[0]), old_stamp, Some((HEAD, b"read before a write"))));
+    assert!(keys.iter().all(|key| value(&rows, key).is_none()));
+    keep(&rows, &keys[0], b"new");
+    assert!(value(&rows, &keys[0]).is_some());
+    rows.grow(rows.part_bytes_for(1 << 40).unwrap());
+    assert!(!rows.can_grow() && rows.log_bytes() <= 4 << 30);
+}
