@@ -164,7 +164,7 @@ mod wal;
 mod warming;
 
 pub use batch::{Attributes, Batch};
-pub use check::{CheckProgress, Checked, Salvaged, check, check_showing, rebuild, salvage};
+pub use check::{CheckProgress, Checked, Misordered, Salvaged, check, check_showing, rebuild, salvage};
 pub use checksum::key_hash;
 pub use compaction::{CompactionStats, PurgeRange};
 pub use error::{Error, Result};

@@ -6,9 +6,6 @@
 #[cfg(feature = "mutations")]
 use std::cell::Cell;
 
-#[cfg(all(feature = "mutations", not(debug_assertions)))]
-compile_error!("mutations are for tests: no release has them");
-
 /// A bug that the engine could have.
 #[cfg_attr(not(feature = "mutations"), expect(unreachable_pub, reason = "public with the feature"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +47,8 @@ pub enum Mutation {
     RetractDroppedTooEarly,
     /// A flush or compaction clears late bits of entries over something newer.
     LateBitCleared,
+    /// The output of a compaction within level 0 becomes its newest table.
+    OutputBecomesNewest,
     /// A purge marker acts while the history at its version can still be read.
     PurgeAboveFloor,
     /// A purge marker acts while a snapshot does not see it.

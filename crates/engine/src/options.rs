@@ -128,6 +128,13 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The defaults with the features that the server turns on, for trees of any name.
+    #[cfg(test)]
+    pub(crate) fn of_server() -> Settings {
+        let purge = Some(PurgeKeys { marker: 0x22, covered: 0x20, trees: "" });
+        Settings { purge, sections: Some(KeySections { first: 0x20, bytes: 12 }), ..Settings::default() }
+    }
+
     /// The log's folder, of a store in `path`.
     pub(crate) fn log_dir(&self, path: &Path) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| path.join("wal"))

@@ -13,8 +13,8 @@ use crate::store::{Recovered, Shared, Trees};
 use crate::tree::TreeState;
 use crate::types::Sequence;
 use crate::version::{
-    Files, Graveyard, StoreState, VersionSet, current_is_missing, read_manifest, read_whole, rescue,
-    write_whole,
+    Files, Graveyard, StoreState, VersionSet, current_is_missing, read_manifest, read_whole,
+    repair_legacy_order, rescue, sort_legacy_level_0, write_whole,
 };
 use crate::wal::{self, Log, LogSettings, Recovered as LogFound, Torn, write_catalog};
 use std::collections::BTreeSet;
@@ -62,7 +62,8 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     warn_if_open_to_others(&*fs, path);
     make_dir(&*fs, &files.tables_dir)?;
     make_dir(&*fs, &files.blobs_dir)?;
-    let (number, state) = read_state(&*fs, path, is_new)?;
+    let (number, mut state) = read_state(&*fs, path, is_new)?;
+    repair_legacy_order(&mut state);
     check_files(&files, &state, Orphans::Left)?;
     let mut trees = Trees::default();
     for (&id, record) in &state.trees {
@@ -257,6 +258,7 @@ pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64,
             Error::damaged(&path.join("CURRENT"), 0, "a manifest whose edits fit together", what)
         })?;
     }
+    sort_legacy_level_0(&mut state);
     Ok((stored.number, state))
 }
 

@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn writes_are_slowed_before_they_are_refused() {
-        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::default() });
+        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
         let clock = Still(AtomicU64::new(1));
         assert!(!stall.add(stall.flush_from - 1));
         assert!(stall.add(1), "from half on something is flushed");
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn a_writer_that_cannot_retry_delays_the_others() {
-        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::default() });
+        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
         let clock = std::sync::Arc::new(Still(AtomicU64::new(1)));
         let parts = Parts { clock: clock.clone(), ..Parts::real() };
         let path = Path::new("/");

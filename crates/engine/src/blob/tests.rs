@@ -19,7 +19,7 @@ fn settings(threshold: u64) -> Settings {
         blob_threshold_bytes: threshold,
         wal_segment_bytes: 1 << 16,
         background_threads: false,
-        ..Settings::default()
+        ..Settings::of_server()
     }
 }
 

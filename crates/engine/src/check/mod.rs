@@ -1,6 +1,7 @@
 //! Checks a store that no process has open: what is damaged, and what can be saved of it. Nothing
 //! in its folder is changed.
 
+mod order;
 mod salvage;
 
 use crate::cache::{Cache, CacheSettings};
@@ -17,6 +18,7 @@ use crate::wal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use order::Misordered;
 pub use salvage::{Salvaged, rebuild, salvage};
 
 /// Damages that are listed; more are counted only.
@@ -45,6 +47,9 @@ pub struct Checked {
     pub damages: Vec<Error>,
     /// How many damages there are.
     pub damage_count: u64,
+    /// Trees whose tables an earlier build left in the wrong order. They are not counted as damage: the files
+    /// are intact, and the store opens.
+    pub misordered: Vec<Misordered>,
 }
 
 impl Checked {
@@ -100,7 +105,12 @@ pub fn check_showing(
     let mut checked = source.begin_look();
     let of_bytes = source.state.trees.values().map(file_bytes).sum();
     for record in source.state.trees.values() {
+        let damages_before = checked.damage_count;
         source.check_tree(record, &mut checked, &mut |bytes| show(CheckProgress { bytes, of_bytes }))?;
+        if checked.damage_count == damages_before {
+            let misordered = checked.note(order::check(record, &source.files))?;
+            checked.misordered.extend(misordered.flatten());
+        }
     }
     source.read_log(&mut checked, &mut |_, _| Ok(()))?;
     Ok(checked)

@@ -17,7 +17,7 @@ use crate::sst::{ALL_SPACES, Head, Reading, TableMeta, TableOptions};
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
 use crate::types::{InternalEntry, Sequence, Space, Version};
-use crate::version::{Change, FloorKind, LEVELS, Levels, TableFile};
+use crate::version::{Change, FloorKind, LEVELS, Levels, StoreState, TableFile};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -123,6 +123,7 @@ impl Shared {
             state.in_order.insert(tree.id, stand);
             return Ok(false);
         };
+        check_order(&context.sources.levels, &choice)?;
         let collects = context.collects(&choice, &state.baseline);
         if collects > tree.floor(FloorKind::Gc) {
             // From here on what such a deletion hides is refused, and peers that lack it take everything anew.
@@ -305,20 +306,46 @@ impl Shared {
         added.iter().try_for_each(|file| file.table().map(drop))?;
         let added_blobs: Vec<_> = blobs.iter().map(|blob| BlobStore::new(&self.files, *blob)).collect();
         let removed_blobs: Vec<u64> = unpointed.iter().map(|blob| blob.meta.id).collect();
-        self.edit(changes, || {
+        let input_ids: Vec<u64> = inputs.iter().map(|file| file.id()).collect();
+        let in_place = to == 0 && !added.is_empty() && !is_mutated(Mutation::OutputBecomesNewest);
+        // Computed under the manifest's lock, because a flush or an ingest may add tables until then.
+        let moves =
+            |state: &StoreState| if in_place { state.moves_after(id, &input_ids) } else { Vec::new() };
+        self.edit_with(changes, moves, || {
             tree.sources.rcu(|sources| {
                 let mut levels = Levels::clone(&sources.levels);
-                inputs.iter().for_each(|file| drop(levels.remove(file.id())));
-                added.iter().for_each(|file| levels.add(to, Arc::clone(file)));
+                levels.replace(&input_ids, &added, to);
                 let clears = sources.clears.as_ref().map(|clears| without(clears, &dropped.clears));
                 let blobs = Arc::new(sources.blobs.changed(&added_blobs, &removed_blobs));
                 Sources { levels: Arc::new(levels), clears, blobs, ..Sources::clone(sources) }
             });
         })?;
+        debug_assert!(self.manifest_agrees(tree), "level 0 has another order in the manifest");
         inputs.iter().for_each(|file| file.remove_when_unused());
         unpointed.iter().for_each(|blob| blob.remove_when_unused());
         Ok(())
     }
+
+    /// Whether level 0 has the same order in memory and in the manifest.
+    fn manifest_agrees(&self, tree: &TreeState) -> bool {
+        self.versions.read(|state| {
+            let sources = tree.sources.load();
+            let oldest_first = sources.levels.level(0).iter().rev().map(|file| file.id());
+            let stored = state.trees.get(&tree.id).map(|record| &record.levels[0]);
+            stored.is_none_or(|stored| oldest_first.eq(stored.iter().map(|(meta, _)| meta.id)))
+        })
+    }
+}
+
+/// Refuses a compaction that would reorder level 0: reads would then return old values.
+fn check_order(levels: &Levels, choice: &Choice) -> Result<()> {
+    let keeps_order = match choice {
+        Choice::Drop { .. } => true,
+        Choice::Move { table, to } => levels.keeps_order(&[*table], *to),
+        Choice::Merge { inputs, to } => levels.keeps_order(inputs, *to),
+    };
+    debug_assert!(keeps_order, "{choice:?} would reorder level 0");
+    keeps_order.then_some(()).ok_or_else(|| Error::Invalid(format!("{choice:?} would reorder level 0")))
 }
 
 /// Blob files that no table points at once the outputs are in the inputs' place.

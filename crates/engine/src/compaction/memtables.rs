@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_flush_keeps_what_a_snapshot_sees_of_a_key_that_was_written_again() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = Settings { background_threads: false, ..Settings::default() };
+        let settings = Settings { background_threads: false, ..Settings::of_server() };
         let store = Store::open(dir.path().join("store"), settings, Parts::real()).unwrap();
         let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
         let put = |version| {

@@ -32,8 +32,7 @@ pub(crate) struct Outputs<'f, 'a> {
     options: TableOptions,
     apart: Apart<'a>,
     table_bytes: u64,
-    /// The largest sequence of the inputs: it gives the age of what is written, though entries lose
-    /// theirs.
+    /// The largest sequence of the inputs. The outputs keep it, although their entries lose their own.
     largest_sequence: Sequence,
     writer: Option<TableWriter>,
     values: Option<BlobWriter>,

@@ -233,8 +233,7 @@ pub(super) fn bytes_of(tables: &[&TableMeta]) -> u64 {
 
 /// Whether the key ranges of two tables have a key in common. A table without data has no range.
 pub(super) fn overlap(a: &TableMeta, b: &TableMeta) -> bool {
-    let (a, b) = (&a.properties, &b.properties);
-    a.entries > 0 && b.entries > 0 && a.smallest_key <= b.largest_key && b.smallest_key <= a.largest_key
+    a.properties.overlaps(&b.properties)
 }
 
 /// The tables of a level within the range from the smallest to the largest key of others.

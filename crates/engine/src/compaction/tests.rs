@@ -25,7 +25,7 @@ fn open_with(path: &Path, parts: Parts) -> Store {
         write_buffer_bytes: Some(1 << 20),
         wal_segment_bytes: 1 << 18,
         background_threads: false,
-        ..Settings::default()
+        ..Settings::of_server()
     };
     Store::open(path, settings, parts).unwrap()
 }
@@ -123,7 +123,7 @@ fn a_snapshot_and_the_history_above_the_floor_stay() {
 fn what_was_known_before_a_clear_does_not_come_back_with_compaction() {
     let dir = TempDir::new().unwrap();
     // With memory for a cache of answers.
-    let settings = Settings { memory_bytes: 64 << 20, background_threads: false, ..Settings::default() };
+    let settings = Settings { memory_bytes: 64 << 20, background_threads: false, ..Settings::of_server() };
     let store = Store::open(dir.path(), settings, Parts::real()).unwrap();
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
     let model = fill(&store, &tree, 1);
@@ -323,7 +323,7 @@ fn compactions_in_the_background_change_no_answer() {
         write_buffer_bytes: Some(1 << 19),
         blob_threshold_bytes: 200,
         wal_segment_bytes: 1 << 18,
-        ..Settings::default()
+        ..Settings::of_server()
     };
     let store = Store::open(dir.path(), settings, Parts::real()).unwrap();
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();

@@ -16,6 +16,7 @@ pub(crate) struct TableCursor {
     bounds: Bounds,
     backward: bool,
     ceiling: Option<Version>,
+    all_late: bool,
     /// The head where it is; `None` at the end.
     head: Option<Head>,
 }
@@ -36,7 +37,8 @@ impl TableCursor {
         };
         let iter = TableIter::reading(Arc::clone(table), space, reading);
         let ceiling = file.foreign.map(|foreign| foreign.ceiling);
-        let mut cursor = TableCursor { iter, bounds: bounds.clone(), backward, ceiling, head: None };
+        let (bounds, all_late) = (bounds.clone(), file.is_all_late());
+        let mut cursor = TableCursor { iter, bounds, backward, ceiling, all_late, head: None };
         if backward {
             cursor.seek_high()?;
         } else {
@@ -82,9 +84,10 @@ impl TableCursor {
     fn settle(&mut self) -> Result<()> {
         loop {
             self.head = self.iter.head().copied().filter(|_| self.within());
-            let Some((head, ceiling)) = self.head.as_mut().zip(self.ceiling) else { return Ok(()) };
+            let Some(head) = self.head.as_mut().filter(|_| self.all_late) else { return Ok(()) };
+            head.late = true;
+            let Some(ceiling) = self.ceiling else { return Ok(()) };
             if head.version <= ceiling {
-                head.late = true;
                 // It counts the other store's writes.
                 head.sequence = 0;
                 return Ok(());

@@ -42,8 +42,7 @@ impl TableMeta {
     /// and all that it holds as late.
     pub(crate) fn arrived(mut self, sequence: Sequence) -> TableMeta {
         self.properties.largest_sequence = sequence;
-        self.properties.smallest_late =
-            (self.properties.entries > 0).then_some(self.properties.smallest_version);
+        self.properties.ignore_late_bits();
         // There it was looked through for that store's markers.
         self.properties.purged_upto = 0;
         self

@@ -24,7 +24,7 @@ pub(crate) use iter::{Reading, TableIter};
 pub(crate) use meta::{BlobPointer, TableMeta};
 #[cfg(test)]
 pub(crate) use properties::BlobUse;
-pub(crate) use properties::Properties;
+pub(crate) use properties::{LateBits, Properties};
 pub(crate) use table::{Access, Looked, Lookup, Table, hash_file};
 pub(crate) use writer::{TableOptions, TableWriter};
 

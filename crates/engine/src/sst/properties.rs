@@ -21,6 +21,17 @@ pub(crate) struct BlobUse {
     pub(crate) values: u64,
 }
 
+/// Whether the late bits of a table's entries can be relied on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LateBits {
+    /// The table was written by a build that could misplace it in level 0, and has not been examined since.
+    Unverified,
+    /// The bits are correct for the table's position.
+    Correct,
+    /// The table may be misplaced, so readers treat all of its entries as late.
+    Ignored,
+}
+
 /// The properties of a table, as its writer gathered them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Properties {
@@ -58,6 +69,8 @@ pub(crate) struct Properties {
     pub(crate) largest_tombstone: Option<Version>,
     /// Smallest version with the late bit.
     pub(crate) smallest_late: Option<Version>,
+    /// Whether the stored late bits can be relied on.
+    pub(crate) late_bits: LateBits,
     /// Smallest and largest version of a note.
     pub(crate) note_versions: Option<(Version, Version)>,
     /// Earliest and latest expiry.
@@ -111,6 +124,7 @@ mod tag {
     pub(super) const SHADOWED: u64 = 19;
     pub(super) const FIRST_BYTES: u64 = 20;
     pub(super) const PURGED_UPTO: u64 = 21;
+    pub(super) const LATE_BITS: u64 = 22;
 }
 
 impl Properties {
@@ -134,6 +148,7 @@ impl Properties {
             largest_version: 0,
             largest_tombstone: None,
             smallest_late: None,
+            late_bits: LateBits::Correct,
             note_versions: None,
             expiry: None,
             largest_sequence: 0,
@@ -160,6 +175,20 @@ impl Properties {
         self.entries > 0 && *self.smallest_key <= *key && *key <= *self.largest_key
     }
 
+    /// Whether the key ranges of two tables have a key in common. A table without data has no range.
+    pub(crate) fn overlaps(&self, other: &Properties) -> bool {
+        self.entries > 0
+            && other.entries > 0
+            && self.smallest_key <= other.largest_key
+            && other.smallest_key <= self.largest_key
+    }
+
+    /// Makes readers and compactions treat every entry as late, so that they also look at older tables.
+    pub(crate) fn ignore_late_bits(&mut self) {
+        self.late_bits = LateBits::Ignored;
+        self.smallest_late = (self.entries > 0).then_some(self.smallest_version);
+    }
+
     /// Appends the properties and, in a table's own block, the layout.
     pub(crate) fn encode(&self, layout: Option<&Layout>, out: &mut Vec<u8>) {
         let mut fields = Fields(out);
@@ -182,6 +211,9 @@ impl Properties {
         }
         if let Some(version) = self.smallest_late {
             fields.numbers(tag::SMALLEST_LATE, &[version]);
+        }
+        if self.late_bits != LateBits::Unverified {
+            fields.numbers(tag::LATE_BITS, &[u64::from(self.late_bits == LateBits::Ignored)]);
         }
         if let Some((smallest, largest)) = self.note_versions {
             fields.numbers(tag::NOTE_VERSIONS, &[smallest, largest]);
@@ -213,6 +245,7 @@ impl Properties {
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Properties, Layout), (usize, &'static str)> {
         let mut properties = Properties::empty(0, 0, 0, Compression::None);
         properties.first_bytes = FirstBytes::UNKNOWN;
+        properties.late_bits = LateBits::Unverified;
         let mut layout = Layout::default();
         let mut reader = Reader::new(bytes);
         while !reader.is_empty() {
@@ -249,6 +282,9 @@ impl Properties {
             tag::PURGED_UPTO => self.purged_upto = number()?,
             tag::LARGEST_TOMBSTONE => self.largest_tombstone = Some(number()?),
             tag::SMALLEST_LATE => self.smallest_late = Some(number()?),
+            tag::LATE_BITS => {
+                self.late_bits = if number()? == 0 { LateBits::Correct } else { LateBits::Ignored };
+            }
             tag::NOTE_VERSIONS => self.note_versions = Some((number()?, number()?)),
             tag::EXPIRY => self.expiry = Some((number()?, number()?)),
             tag::LARGEST_SEQUENCE => self.largest_sequence = number()?,

@@ -158,6 +158,16 @@ impl Shared {
     /// must stay, and the store is poisoned. A failure that comes after the edit counts is none of
     /// this edit: it poisons the store, and the next write gets it.
     pub(crate) fn edit<T>(&self, changes: Vec<Change>, install: impl FnOnce() -> T) -> Result<T> {
+        self.edit_with(changes, |_| Vec::new(), install)
+    }
+
+    /// Like [`Shared::edit`], with further changes that depend on the file set at the moment of the edit.
+    pub(crate) fn edit_with<T>(
+        &self,
+        changes: Vec<Change>,
+        further: impl FnOnce(&StoreState) -> Vec<Change>,
+        install: impl FnOnce() -> T,
+    ) -> Result<T> {
         let trees = if self.floors_dirty.swap(false, Acquire) { self.tree_states() } else { Vec::new() };
         let renamed = |change: &Change| {
             matches!(
@@ -171,6 +181,7 @@ impl Shared {
             // First: one of the changes may drop a tree whose floor rose.
             let mut all = risen_floors(state, &trees);
             all.extend(changes);
+            all.extend(further(state));
             all
         };
         let applied = self.versions.apply_with(changes, install);

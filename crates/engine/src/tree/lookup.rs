@@ -285,9 +285,10 @@ fn find_in_table(
     key.max_sequence = max_sequence;
     let looked = table.get(&key, access, &mut |candidate| {
         let mut head = candidate.head;
+        head.late |= file.is_all_late();
         if let Some(foreign) = file.foreign {
             // It came from another store, whose order of writes says nothing about ours.
-            (head.late, head.sequence) = (true, 0);
+            head.sequence = 0;
             if head.version > foreign.ceiling {
                 return ControlFlow::Continue(());
             }

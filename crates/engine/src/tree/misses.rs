@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn rows_are_left_out_while_nothing_is_found_and_no_longer() {
-        let settings = Settings { memory_bytes: 8 << 20, background_threads: false, ..Settings::default() };
+        let settings = Settings { memory_bytes: 8 << 20, background_threads: false, ..Settings::of_server() };
         let parts = Parts::new(Arc::new(SimFs::new(1)), Arc::new(SystemClock::new()));
         let store = Store::open("/store", settings, parts).unwrap();
         let (tree, mut batch) = (store.tree("t", TreeSettings::default()).unwrap(), Batch::new());

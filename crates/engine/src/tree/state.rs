@@ -122,12 +122,7 @@ impl Sources {
 impl TreeState {
     /// A tree as the manifest has it.
     pub(crate) fn new(id: TreeId, record: &TreeRecord, files: &Arc<Files>) -> Result<TreeState> {
-        let mut levels = Levels::default();
-        for (level, tables) in record.levels.iter().enumerate() {
-            for (meta, foreign) in tables {
-                levels.add(level, TableFile::new(files, meta.clone(), *foreign));
-            }
-        }
+        let levels = Levels::of(record, files);
         let largest = levels.tables().map(|t| t.meta.properties.largest_version).max().unwrap_or(0);
         let clears = read_clears(&levels)?;
         let blobs = Arc::new(BlobSet::new(files, record.blobs.values().copied()));

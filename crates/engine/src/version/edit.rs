@@ -28,7 +28,7 @@ pub(crate) enum Change {
     TableAdded { tree: TreeId, level: u8, meta: Box<TableMeta>, foreign: Option<Foreign> },
     /// A table leaves.
     TableRemoved { tree: TreeId, table: u64 },
-    /// A table goes to another level as it is.
+    /// A table moves to a level unchanged. In level 0 it becomes the newest table.
     TableMoved { tree: TreeId, table: u64, level: u8 },
     /// A blob file joins.
     BlobAdded { tree: TreeId, blob: BlobFile },

@@ -1,17 +1,20 @@
-//! The tables of a tree, by level. Level 0 holds what flushes wrote, the newest first, overlapping; in every deeper level keys don't overlap.
+//! The tables of a tree, by level. Tables in level 0 may overlap; tables in a deeper level do not.
+//!
+//! Level 0 is an ordered list, newest first. A flush or an ingest adds tables at the front, and the outputs
+//! of a compaction take the position of its inputs. The order is never derived from table properties: tables
+//! that were ingested together have the same sequence number.
 
 use super::edit::Foreign;
+use super::state::{LEVELS, TreeRecord};
 use crate::cache::Cache;
 use crate::error::Result;
 use crate::fs::Fs;
-use crate::sst::{Table, TableMeta};
+use crate::mutations::{Mutation, is_mutated};
+use crate::sst::{LateBits, Table, TableMeta};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-
-/// How many levels there are, level 0 included.
-pub(crate) const LEVELS: usize = 7;
 
 /// Where a store's tables and blobs are and what reads them.
 pub(crate) struct Files {
@@ -83,6 +86,11 @@ impl TableFile {
         self.files.table_path(self.meta.id)
     }
 
+    /// Whether readers must treat every entry as late, whatever its stored bit says.
+    pub(crate) fn is_all_late(&self) -> bool {
+        self.foreign.is_some() || self.meta.properties.late_bits == LateBits::Ignored
+    }
+
     /// The open table.
     pub(crate) fn table(&self) -> Result<&Arc<Table>> {
         if let Some(table) = self.open.get() {
@@ -121,6 +129,17 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
+    /// The tables that the manifest lists for a tree.
+    pub(crate) fn of(record: &TreeRecord, files: &Arc<Files>) -> Levels {
+        let mut levels = Levels::default();
+        for (level, tables) in record.levels.iter().enumerate() {
+            for (meta, foreign) in tables {
+                levels.add(level, TableFile::new(files, meta.clone(), *foreign));
+            }
+        }
+        levels
+    }
+
     /// The tables of a level: of level 0 the newest first, of others by key.
     pub(crate) fn level(&self, level: usize) -> &[Arc<TableFile>] {
         self.levels.get(level).map_or(&[], |tables| tables)
@@ -143,19 +162,36 @@ impl Levels {
         tables.get(index).filter(|t| t.meta.properties.covers(key))
     }
 
+    /// Adds a table to a level. In level 0 it becomes the newest table.
     pub(crate) fn add(&mut self, level: usize, table: Arc<TableFile>) {
         let Some(tables) = self.levels.get_mut(level).map(Arc::make_mut) else { return };
         let position = match level {
-            // The order of the writes: it is given by their sequences, in whatever order tables
-            // came to be.
-            0 => {
-                let age = table.meta.properties.largest_sequence;
-                tables.partition_point(|t| t.meta.properties.largest_sequence > age)
-            }
+            0 => 0,
             _ => tables
                 .partition_point(|t| t.meta.properties.smallest_key < table.meta.properties.smallest_key),
         };
         tables.insert(position, table);
+    }
+
+    /// Whether these tables can be merged or moved into level `to` without passing another table of level 0.
+    /// The inputs from level 0 must be adjacent, and they must be its oldest tables if they leave it.
+    pub(crate) fn keeps_order(&self, inputs: &[u64], to: usize) -> bool {
+        let is_input = |table: &&Arc<TableFile>| inputs.contains(&table.id());
+        let mut older = self.level(0).iter().skip_while(|table| !is_input(table)).skip_while(is_input);
+        if to == 0 { !older.any(|table| is_input(&table)) } else { older.next().is_none() }
+    }
+
+    /// Replaces the inputs of a compaction with its outputs, which belong to level `to`.
+    pub(crate) fn replace(&mut self, inputs: &[u64], outputs: &[Arc<TableFile>], to: usize) {
+        let newest_input = self.level(0).iter().position(|table| inputs.contains(&table.id()));
+        inputs.iter().for_each(|&id| drop(self.remove(id)));
+        match newest_input.filter(|_| to == 0 && !is_mutated(Mutation::OutputBecomesNewest)) {
+            // The last output comes first, as in the manifest. Their key ranges do not overlap.
+            Some(at) => {
+                drop(Arc::make_mut(&mut self.levels[0]).splice(at..at, outputs.iter().rev().cloned()))
+            }
+            None => outputs.iter().for_each(|table| self.add(to, Arc::clone(table))),
+        }
     }
 
     /// Takes a table out and answers it, with its level.

@@ -1,6 +1,7 @@
 //! Which files a store consists of: edits, the manifest that keeps them, levels of tables.
 
 mod edit;
+mod legacy_order;
 mod levels;
 mod manifest;
 mod rescue;
@@ -10,10 +11,11 @@ mod state;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use edit::decode as decode_edit;
 pub(crate) use edit::{BlobFile, Change, FloorKind, Foreign};
-pub(crate) use levels::{Files, Graveyard, LEVELS, Levels, TableFile};
+pub(crate) use legacy_order::{may_hide_newer, repair_legacy_order, sort_legacy_level_0};
+pub(crate) use levels::{Files, Graveyard, Levels, TableFile};
 pub(crate) use manifest::{
     MANIFEST_BYTES_MAX, Manifest, copy_of, read as read_manifest, read_whole, write_whole,
 };
 pub(crate) use rescue::{current_is_missing, rescue};
 pub(crate) use set::VersionSet;
-pub(crate) use state::{StoreState, TreeRecord};
+pub(crate) use state::{LEVELS, StoreState, TreeRecord};

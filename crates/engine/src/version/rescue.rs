@@ -4,6 +4,7 @@
 #![warn(clippy::indexing_slicing)]
 
 use super::edit::{self, Change};
+use super::legacy_order::sort_legacy_level_0;
 use super::manifest::{
     CURRENT, EDIT_HEAD_BYTES, HEAD_BYTES, MANIFEST_BYTES_MAX, any_edit_at, manifest_path, number_of,
     read_whole,
@@ -61,6 +62,7 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
     for body in edits.into_values() {
         edit::decode(body).into_iter().flatten().for_each(|change| take(&mut state, change));
     }
+    sort_legacy_level_0(&mut state);
     state
 }
 

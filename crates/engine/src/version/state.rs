@@ -1,11 +1,13 @@
 //! The state of the file set as plain data: what all edits together amount to. Recovery builds it, a fresh manifest begins with it.
 
 use super::edit::{BlobFile, Change, FloorKind, Foreign};
-use super::levels::LEVELS;
 use crate::sst::TableMeta;
 use crate::types::Sequence;
 use crate::types::TreeId;
 use std::collections::BTreeMap;
+
+/// The number of levels, including level 0.
+pub(crate) const LEVELS: usize = 7;
 
 /// Everything that the manifest says.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +29,7 @@ pub(crate) struct TreeRecord {
     /// Everything up to here is in tables.
     pub(crate) flushed: Sequence,
     pub(crate) floors: [u64; FloorKind::ALL.len()],
-    /// By level; of level 0 the oldest first.
+    /// The tables of each level. Level 0 is ordered from oldest to newest.
     pub(crate) levels: [Vec<(TableMeta, Option<Foreign>)>; LEVELS],
     pub(crate) blobs: BTreeMap<u64, BlobFile>,
 }
@@ -96,6 +98,15 @@ impl StoreState {
 
     fn tree(&mut self, tree: TreeId) -> Result<&mut TreeRecord, String> {
         self.trees.get_mut(&tree).ok_or_else(|| format!("a change of tree {tree}, which does not exist"))
+    }
+
+    /// The changes that must follow a compaction within level 0. The manifest appends its outputs to the
+    /// level, so the tables that are newer than its inputs are moved to the end again.
+    pub(crate) fn moves_after(&self, tree: TreeId, inputs: &[u64]) -> Vec<Change> {
+        let level_0 = self.trees.get(&tree).map_or(&[][..], |record| &record.levels[0]);
+        let from_inputs = level_0.iter().map(|(meta, _)| meta.id).skip_while(|id| !inputs.contains(id));
+        let newer = from_inputs.filter(|id| !inputs.contains(id));
+        newer.map(|table| Change::TableMoved { tree, table, level: 0 }).collect()
     }
 
     /// The same files without a log: everything up to `sequence` is in them.

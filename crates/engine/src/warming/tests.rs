@@ -14,7 +14,7 @@ const KEYS: u32 = 3000;
 
 fn store(memory_bytes: u64) -> (TempDir, Store, Tree) {
     let dir = tempfile::tempdir().unwrap();
-    let settings = Settings { memory_bytes, background_threads: false, ..Settings::default() };
+    let settings = Settings { memory_bytes, background_threads: false, ..Settings::of_server() };
     let store = Store::open(dir.path().join("store"), settings, Parts::real()).unwrap();
     let tree = store.tree("t", TreeSettings::default()).unwrap();
     (dir, store, tree)

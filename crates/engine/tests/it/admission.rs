@@ -1,9 +1,8 @@
 //! Writers that must know that a write will be taken before they commit themselves to it.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
-use kvorum_engine::{
-    Attributes, Batch, Clock, Durability, Error, Parts, Settings, Store, Tree, TreeSettings, View,
-};
+use kvorum_engine::{Attributes, Batch, Clock, Durability, Error, Parts, Store, Tree, TreeSettings, View};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -28,7 +27,7 @@ impl Clock for Hand {
 }
 
 fn open(fs: &SimFs, clock: &Arc<Hand>) -> (Store, Tree) {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.wal_segment_bytes = 1 << 20;
     settings.disk_reserve_bytes = 1 << 20;

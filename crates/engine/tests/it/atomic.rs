@@ -1,9 +1,8 @@
 //! A batch over several trees is seen whole or not at all, by readers that look while it is written.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{
-    Attributes, Batch, Durability, Error, Parts, Settings, Store, SystemClock, TreeSettings, View,
-};
+use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Store, SystemClock, TreeSettings, View};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,7 +13,7 @@ const BETWEEN: u64 = 50;
 /// on the writing thread.
 pub(crate) fn half_a_batch_is_seen(batches: u64, begin: impl FnOnce() + Send) -> bool {
     let parts = Parts::new(Arc::new(SimFs::new(1)), Arc::new(SystemClock::new()));
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.background_threads = false;
     let store = Store::open("/store", settings, parts).expect("a new store");
     let [first, last] =
@@ -64,11 +63,11 @@ fn no_reader_sees_half_a_batch() {
 /// A key's version never goes back for a reader, however flushes, compactions and the caches of answers lie.
 #[test]
 fn no_reader_sees_a_version_go_back() {
-    use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
+    use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, TreeSettings, View};
     use std::sync::atomic::{AtomicBool, Ordering};
 
     let dir = tempfile::tempdir().expect("a folder");
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 8 << 20;
     settings.write_buffer_bytes = Some(64 << 10);
     settings.wal_segment_bytes = 1 << 20;

@@ -1,13 +1,13 @@
 //! What a first user of the library tries.
 
+use crate::settings::server_settings;
 use kvorum_engine::{
-    Attributes, Batch, Direction, Durability, Error, Found, FoundKind, Parts, Settings, Store, Tree,
-    TreeSettings, View,
+    Attributes, Batch, Direction, Durability, Error, Found, FoundKind, Parts, Store, Tree, TreeSettings, View,
 };
 
 fn store() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = Store::open(dir.path(), Settings::default(), Parts::real()).expect("a new store");
+    let store = Store::open(dir.path(), server_settings(), Parts::real()).expect("a new store");
     (dir, store)
 }
 
@@ -159,7 +159,7 @@ fn trees_are_dropped_and_swap_names() {
 #[test]
 fn trees_made_together_are_all_there_and_keep_their_ids() {
     let folder = tempfile::tempdir().unwrap();
-    let open = || Store::open(folder.path(), Settings::default(), Parts::real()).unwrap();
+    let open = || Store::open(folder.path(), server_settings(), Parts::real()).unwrap();
     let store = open();
     let old = store.tree("b", TreeSettings::default()).unwrap();
     let trees = store.trees(&["c", "a", "b", "a"], TreeSettings::default()).unwrap();

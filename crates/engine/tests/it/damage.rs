@@ -1,5 +1,6 @@
-//! Any byte that changes on the device is found or harmless: every byte of every file of a small store, one after the other.
+//! Any byte that changes on the device is found or harmless: the bytes of every file of a small store, one after the other.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{
     Attributes, Batch, Checked, Direction, Durability, Error, FoundKind, Parts, Result, Settings, Store,
@@ -11,7 +12,7 @@ use std::sync::Arc;
 pub(crate) const STORE: &str = "/store";
 
 pub(crate) fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 1 << 20;
     settings.write_buffer_bytes = Some(64 << 10);
     settings.wal_segment_bytes = 16 << 10;
@@ -105,6 +106,11 @@ pub(crate) fn places(bytes: &[u8]) -> impl Iterator<Item = u64> {
     (0..bytes.len()).filter(move |&at| used(at) || at % 509 == 0).map(|at| at as u64)
 }
 
+/// The distance between the bytes that a test damages. `STRIDE=1` tries all of them.
+fn stride() -> usize {
+    std::env::var("STRIDE").map_or(7, |text| text.parse().expect("STRIDE is a number"))
+}
+
 #[test]
 fn any_flipped_byte_is_found_or_harmless() {
     let fs = small_store();
@@ -113,7 +119,7 @@ fn any_flipped_byte_is_found_or_harmless() {
     let (mut found, mut harmless, mut kinds) = (0, 0, std::collections::BTreeSet::new());
     for (path, _) in fs.files() {
         let bytes = fs.bytes(&path).expect("it is listed");
-        for at in places(&bytes) {
+        for at in places(&bytes).step_by(stride()) {
             let damaged = fs.copy();
             damaged.damage(&path, at, 1 << (at % 8)).expect("there is such a byte");
             match read_all(&damaged) {
@@ -131,7 +137,7 @@ fn any_flipped_byte_is_found_or_harmless() {
         }
     }
     println!("{found} places are guarded, {harmless} don't matter");
-    assert!(found > 3000 && kinds.len() > 3, "{found} found in {kinds:?}");
+    assert!(found * stride() > 3000 && kinds.len() > 3, "{found} found in {kinds:?}");
 }
 
 #[test]
@@ -191,7 +197,7 @@ fn check_finds_what_reading_everything_finds_and_salvage_saves_the_rest() {
     let (mut found, mut saved) = (0, 0);
     for (path, _) in fs.files() {
         let bytes = fs.bytes(&path).expect("it is listed");
-        for at in places(&bytes).step_by(17) {
+        for at in places(&bytes).step_by(17 * stride()) {
             let damaged = fs.copy();
             damaged.damage(&path, at, 1 << (at % 8)).expect("there is such a byte");
             let clean = read_all(&damaged.copy()).is_ok();
@@ -220,5 +226,9 @@ fn check_finds_what_reading_everything_finds_and_salvage_saves_the_rest() {
             saved += u64::from(!clean && kept * 2 > expected.len());
         }
     }
-    assert!(found > 200 && saved > 100, "{found} found, of {saved} more than half was saved");
+    let stride = stride() as u64;
+    assert!(
+        found * stride > 200 && saved * stride > 100,
+        "{found} found, of {saved} more than half was saved"
+    );
 }

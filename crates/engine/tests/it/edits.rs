@@ -2,6 +2,7 @@
 //! nothing acknowledged is lost.
 
 use crate::damage::parts;
+use crate::settings::server_settings;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{
@@ -19,7 +20,7 @@ const OPERATIONS: [Operation; 6] = [
 ];
 
 fn settings(wal_retention: WalRetention) -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 1 << 20;
     settings.wal_segment_bytes = 16 << 10;
     settings.blob_threshold_bytes = 64;

@@ -1,9 +1,8 @@
 //! Failures that a crash test found by chance, each reproduced directly.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, FaultKind, Operation, SimFs};
-use kvorum_engine::{
-    Attributes, Batch, Durability, Error, Parts, Result, Settings, Store, TreeSettings, View,
-};
+use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Result, Store, TreeSettings, View};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use std::sync::Arc;
 const LUCK: u64 = 12;
 
 fn open(fs: &SimFs, path: &str) -> Result<Store> {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 1 << 20;
     settings.wal_segment_bytes = 16 << 10;
     settings.background_threads = false;

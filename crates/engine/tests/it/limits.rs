@@ -1,5 +1,6 @@
 //! What happens at the edges: a failing device, a full one, too much at once, many small trees.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{
     Attributes, Batch, Durability, Error, Found, Parts, Settings, Store, SystemClock, Tree, TreeSettings,
@@ -8,7 +9,7 @@ use kvorum_engine::{
 use std::sync::Arc;
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 4 << 20;
     settings.wal_segment_bytes = 1 << 20;
     settings.disk_reserve_bytes = 1 << 20;

@@ -1,10 +1,11 @@
 //! The engine against a plain list of everything that was ever written, with all that may happen in between. Whatever view is taken, both
 //! must answer alike, point by point and in ranges of both directions.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{
     Attributes, Batch, Cached, Direction, Durability, Error, Found, Parts, Scan, ScanLimit, Scanned,
-    Settings, Snapshot, Store, SystemClock, Tree, TreeSettings, View, Visited,
+    Snapshot, Store, SystemClock, Tree, TreeSettings, View, Visited,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -188,7 +189,7 @@ impl Run {
     }
 
     fn open(&mut self) {
-        let mut settings = Settings::default();
+        let mut settings = server_settings();
         settings.background_threads = false;
         settings.wal_segment_bytes = 1 << 16;
         settings.block_bytes = 256;

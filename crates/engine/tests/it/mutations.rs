@@ -1,4 +1,4 @@
-//! The tests bite: each injected bug is caught within a bounded number of seeds. Run with `--features mutations`.
+//! The tests bite: each injected bug is caught within a bounded number of seeds.
 
 use crate::atomic::half_a_batch_is_seen;
 use crate::crash::holds;
@@ -60,6 +60,14 @@ fn bugs_of_compaction_are_caught() {
         Mutation::RetractDroppedTooEarly,
         Mutation::LateBitCleared,
     ]);
+}
+
+#[test]
+fn a_misplaced_compaction_output_is_caught() {
+    mutate(Some(Mutation::OutputBecomesNewest));
+    let caught = (0..100).any(|seed| !crate::ingest_model::holds(seed));
+    mutate(None);
+    assert!(caught);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Purge markers from outside: what they cover goes, with whatever else happens to a store, and nothing else does.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{
     Attributes, Batch, Direction, Durability, Error, Parts, PurgeKeys, Settings, Store, SystemClock, Tree,
@@ -11,7 +12,7 @@ const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "n" };
 const ELEMENTS: u32 = 2000;
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     (settings.memory_bytes, settings.background_threads) = (8 << 20, false);
     (settings.write_buffer_bytes, settings.wal_segment_bytes) = (Some(1 << 20), 1 << 18);
     settings.purge = Some(PURGE);

@@ -1,12 +1,13 @@
 //! What a store holds is there again when it is opened again: from the log, from tables, from both.
 
+use crate::settings::server_settings;
 use kvorum_engine::{
-    Attributes, Batch, Direction, Durability, Error, Found, Parts, Settings, Store, Tree, TreeSettings, View,
+    Attributes, Batch, Direction, Durability, Error, Found, Parts, Store, Tree, TreeSettings, View,
 };
 use std::path::Path;
 
 fn open(dir: &Path) -> Store {
-    let settings = Settings::default();
+    let settings = server_settings();
     Store::open(dir, settings, Parts::real()).expect("the store opens")
 }
 
@@ -112,7 +113,7 @@ fn clears_notes_floors_and_names_come_back() {
 fn a_second_opener_is_kept_out() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = open(dir.path());
-    assert!(matches!(Store::open(dir.path(), Settings::default(), Parts::real()), Err(Error::Locked { .. })));
+    assert!(matches!(Store::open(dir.path(), server_settings(), Parts::real()), Err(Error::Locked { .. })));
     drop(store);
     open(dir.path());
 }
@@ -122,7 +123,7 @@ fn an_unknown_format_is_refused() {
     let dir = tempfile::tempdir().expect("a folder");
     drop(open(dir.path()));
     std::fs::write(dir.path().join("FORMAT"), "kvorum store\nformat 3\n").expect("writable");
-    let refused = Store::open(dir.path(), Settings::default(), Parts::real());
+    let refused = Store::open(dir.path(), server_settings(), Parts::real());
     let Err(error @ Error::UnknownFormat { .. }) = refused else { panic!("{refused:?}") };
     assert!(error.to_string().contains("has format 3, this program reads 1 and 2"), "{error}");
 }
@@ -162,14 +163,14 @@ fn a_missing_table_is_an_error_and_an_orphan_is_removed() {
     drop(open(dir.path()));
     assert!(!orphan.exists());
     std::fs::remove_file(&table).expect("removed");
-    let refused = Store::open(dir.path(), Settings::default(), Parts::real());
+    let refused = Store::open(dir.path(), server_settings(), Parts::real());
     assert!(matches!(refused, Err(Error::Damaged { .. })), "{refused:?}");
 }
 
 #[test]
 fn memory_stays_within_its_budget_under_load() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 4 << 20;
     settings.wal_segment_bytes = 1 << 20;
     let store = Store::open(dir.path(), settings.clone(), Parts::real()).expect("the store opens");

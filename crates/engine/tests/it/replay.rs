@@ -1,12 +1,13 @@
 //! A log that holds more than the store may keep in memory when it opens: memtables are flushed while the rest of the log is still to come.
 
 use crate::damage::parts;
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Attributes, Batch, Durability, Found, Settings, Store, TreeSettings, View};
+use kvorum_engine::{Attributes, Batch, Durability, Found, Store, TreeSettings, View};
 
 /// Opens the store with write buffers of this size.
 fn open(fs: &SimFs, write_buffer_bytes: u64) -> Store {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.write_buffer_bytes = Some(write_buffer_bytes);
     settings.background_threads = false;
     Store::open("/store", settings, parts(fs)).expect("the store opens")

@@ -1,15 +1,16 @@
 //! The hot rows of a store: an answer that was kept is never given when another one is due. Each rule is a function that says whether it holds,
 //! so that it can be shown to fail without what upholds it.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{
-    Attributes, Batch, Durability, Found, Parts, Settings, Store, SystemClock, Tree, TreeSettings, View,
+    Attributes, Batch, Durability, Found, Parts, Store, SystemClock, Tree, TreeSettings, View,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 fn open(fs: &SimFs, path: &str) -> Store {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     (settings.memory_bytes, settings.background_threads) = (8 << 20, false);
     Store::open(path, settings, Parts::new(Arc::new(fs.clone()), Arc::new(SystemClock::new())))
         .expect("the store opens")

@@ -1,10 +1,10 @@
 //! Readers beside everything that makes hot rows void. What happens is drawn beforehand, with the state after each step, so that every answer can
 //! be compared with the states that there were while it was looked for. A reader's states never go back, whatever keys it asks for.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, Fault, Operation, SimFs};
 use kvorum_engine::{
-    Attributes, Batch, Durability, Error, Found, Parts, Settings, Store, SystemClock, Tree, TreeSettings,
-    View,
+    Attributes, Batch, Durability, Error, Found, Parts, Store, SystemClock, Tree, TreeSettings, View,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ fn plan(dice: &mut Dice) -> (Vec<Step>, Vec<State>) {
 }
 
 fn open(fs: &SimFs, path: &str) -> Store {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     (settings.memory_bytes, settings.background_threads) = (1 << 20, false);
     Store::open(path, settings, Parts::new(Arc::new(fs.clone()), Arc::new(SystemClock::new())))
         .expect("the store opens")

@@ -1,9 +1,10 @@
 //! Ranges that are read step by step: within a limit, and from memory only.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{
-    Attributes, Batch, Direction, Durability, Parts, Scan, ScanLimit, Scanned, Settings, Store, SystemClock,
-    Tree, TreeSettings, View, Visited,
+    Attributes, Batch, Direction, Durability, Parts, Scan, ScanLimit, Scanned, Store, SystemClock, Tree,
+    TreeSettings, View, Visited,
 };
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 const ENTRIES: ScanLimit = ScanLimit { entries: 1000, bytes: 1 << 20 };
 
 fn open(fs: &SimFs) -> Store {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.background_threads = false;
     let parts = Parts::new(Arc::new(fs.clone()), Arc::new(SystemClock::new()));
     Store::open("/store", settings, parts).expect("the store opens")

@@ -1,13 +1,14 @@
 //! Trees and stores that leave as files or as changes, and arrive elsewhere.
 
+use crate::settings::server_settings;
 use kvorum_engine::{
-    Attributes, Batch, Delta, Direction, Durability, Error, Found, FoundKind, Parts, Settings, Store, Tree,
+    Attributes, Batch, Delta, Direction, Durability, Error, Found, FoundKind, Parts, Store, Tree,
     TreeSettings, View,
 };
 use std::path::Path;
 
 fn open(dir: &Path) -> Store {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 16 << 20;
     settings.wal_segment_bytes = 1 << 20;
     settings.blob_threshold_bytes = 512;
@@ -186,7 +187,7 @@ fn a_checkpoint_takes_no_log_of_another_store() {
         put(&store, &tree, &format!("later{round}"), 100, "not in the checkpoint");
     }
     drop((tree, store));
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.wal_dir = Some(dir.path().join("store/wal"));
     let refused = Store::open(&target, settings, Parts::real()).expect_err("a refusal");
     assert!(refused.to_string().contains("the log of another store"), "{refused}");

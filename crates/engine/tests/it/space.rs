@@ -1,5 +1,6 @@
 //! Space on the device: a full one takes what frees space, garbage goes while nothing is written, and memory settings may shrink.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{
     Attributes, Batch, Direction, Durability, Error, Found, Parts, Settings, Store, Tree, TreeSettings, View,
@@ -14,7 +15,7 @@ const LARGE_BYTES: usize = 50 << 10;
 const COLLECTED_WITHIN: Duration = Duration::from_secs(60);
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 4 << 20;
     settings.wal_segment_bytes = 1 << 20;
     settings.disk_reserve_bytes = 2 << 20;

@@ -1,7 +1,8 @@
 //! Work in the background keeps to its rate: by the store's clock, and not when it is urgent.
 
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, Tree, TreeSettings};
+use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, Tree, TreeSettings};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ fn open(fs: &SimFs, background_bytes_per_second: u64) -> (Store, Tree) {
 }
 
 fn open_with(fs: &SimFs, background_bytes_per_second: u64, background_threads: bool) -> (Store, Tree) {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 1 << 20;
     settings.write_buffer_bytes = Some(64 << 10);
     settings.blob_threshold_bytes = 1 << 20;

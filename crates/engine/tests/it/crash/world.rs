@@ -2,6 +2,7 @@
 
 use super::check::check;
 use super::model::{Model, ModelTree, Op};
+use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, Fault, FaultKind, Operation, SimFs};
 use kvorum_engine::{
     Attributes, Batch, Commit, Durability, Error, Parts, Result, Sequence, Settings, Store, Tree, TreeId,
@@ -500,7 +501,7 @@ fn add(batch: &mut Batch, tree: &Tree, op: &Op) {
 }
 
 fn settings(dice: &mut Dice) -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = server_settings();
     settings.memory_bytes = 1 << 20;
     settings.write_buffer_bytes = Some(64 << 10);
     settings.memtable_bytes = Some(if dice.coin() { 2 << 10 } else { 16 << 10 });

@@ -1,0 +1,71 @@
+//! Finds the keys that read wrongly because an earlier build misplaced a table of level 0. The cause is
+//! described in `version/legacy_order.rs`.
+
+use crate::error::Result;
+use crate::iter::{Bounds, Cursor, TableCursor};
+use crate::sst::{LateBits, Reading};
+use crate::types::{Kind, Space};
+use crate::version::{Files, Levels, TableFile, TreeRecord, may_hide_newer};
+use std::cmp::Reverse;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// A tree whose tables are in the wrong order.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Misordered {
+    /// The name of the tree.
+    pub tree: String,
+    /// Entries that lookups did not find behind an older version of their key. Opening the store repairs these.
+    pub hidden_entries: u64,
+    /// Retracted entries that may be visible again. The store does not record whether they were written before
+    /// or after their retraction, so the tree must be replaced with a correct copy.
+    pub revived_entries: u64,
+}
+
+/// Compares each unverified table of a tree with the older tables whose versions it may hide.
+pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Misordered>> {
+    let levels = Levels::of(record, files);
+    let tables: Vec<_> = levels.tables().collect();
+    let mut found = Misordered { tree: record.name.clone(), ..Misordered::default() };
+    for (index, table) in tables.iter().enumerate() {
+        let properties = &table.meta.properties;
+        if properties.late_bits != LateBits::Unverified || table.foreign.is_some() {
+            continue;
+        }
+        for older in &tables[index + 1..] {
+            if may_hide_newer(properties, &older.meta.properties) {
+                compare(table, older, &mut found)?;
+            }
+        }
+    }
+    Ok((found.hidden_entries + found.revived_entries > 0).then_some(found))
+}
+
+/// Reads the common key range of two tables side by side.
+fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Result<()> {
+    let (own, other) = (&table.meta.properties, &older.meta.properties);
+    let ingested_together = older.foreign.is_some() && own.largest_sequence == other.largest_sequence;
+    let common = Bounds {
+        low: Bound::Included((&own.smallest_key).max(&other.smallest_key).clone()),
+        high: Bound::Included((&own.largest_key).min(&other.largest_key).clone()),
+    };
+    let mut front = TableCursor::new(table, Space::Data, &common, false, Reading::Bulk)?;
+    let mut behind = TableCursor::new(older, Space::Data, &common, false, Reading::Bulk)?;
+    // Both are sorted by key, then by falling version. `front` stops at the first entry that is not before
+    // that of `behind`: for the same key, that is where a lookup at the older table's version arrives first.
+    while let (Some(&first), Some(&second)) = (front.head(), behind.head()) {
+        if (front.key(), Reverse(first.version)) < (behind.key(), Reverse(second.version)) {
+            front.advance()?;
+            continue;
+        }
+        if front.key() == behind.key() && first.kind != Kind::Retract {
+            let is_retract = second.kind == Kind::Retract;
+            found.hidden_entries += u64::from(first.version < second.version && !first.late && !is_retract);
+            found.revived_entries +=
+                u64::from(first.version == second.version && is_retract && ingested_together);
+        }
+        behind.advance()?;
+    }
+    Ok(())
+}

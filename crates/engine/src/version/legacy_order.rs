@@ -1,0 +1,78 @@
+//! Upgrades manifests of earlier builds, which ordered level 0 by each table's largest sequence number.
+//!
+//! Ingested tables share one sequence number. When such a build rewrote one of them, it put the output in
+//! front of the others and cleared its late bits, so lookups stopped at old versions. The original position
+//! is not stored anywhere. The repair does not need it: a table whose entries all count as late hides nothing,
+//! and the next compaction of the table computes correct bits.
+
+use super::state::{StoreState, TreeRecord};
+use crate::sst::{LateBits, Properties};
+
+/// Puts level 0 into the order that the earlier build used. Its manifest lists the tables in the order in
+/// which they were finished, which differs if a flush overtook a compaction.
+pub(crate) fn sort_legacy_level_0(state: &mut StoreState) {
+    for level_0 in state.trees.values_mut().map(|record| &mut record.levels[0]) {
+        if level_0.iter().any(|(meta, _)| meta.properties.late_bits == LateBits::Unverified) {
+            level_0.sort_by_key(|(meta, _)| meta.properties.largest_sequence);
+        }
+    }
+}
+
+/// Whether `table` may hold a key at a version that is not above the key's version in `older`.
+pub(crate) fn may_hide_newer(table: &Properties, older: &Properties) -> bool {
+    older.largest_version >= table.smallest_version && table.overlaps(older)
+}
+
+/// Stops relying on the late bits of every unverified table that may be misplaced. This reads no table, so it
+/// also affects some that are in order; that costs their lookups a probe of the older tables.
+pub(crate) fn repair_legacy_order(state: &mut StoreState) {
+    for record in state.trees.values_mut() {
+        if is_visibly_misordered(record) {
+            tracing::warn!(
+                event = "table_order_repaired",
+                tree = record.name,
+                "an earlier build left the tables of this tree in the wrong order. Reads are correct from now \
+                 on, but earlier ones may have returned old values: run `kvorum cluster verify`"
+            );
+        }
+        for level in 0..record.levels.len() {
+            for index in 0..record.levels[level].len() {
+                verify(record, level, index);
+            }
+        }
+    }
+}
+
+fn verify(record: &mut TreeRecord, level: usize, index: usize) {
+    let (meta, foreign) = &record.levels[level][index];
+    if meta.properties.late_bits != LateBits::Unverified {
+        return;
+    }
+    let older_in_level = if level == 0 { &record.levels[0][..index] } else { &[] };
+    let mut older = older_in_level.iter().chain(record.levels[level + 1..].iter().flatten());
+    let is_suspect =
+        foreign.is_some() || older.any(|(older, _)| may_hide_newer(&meta.properties, &older.properties));
+    let properties = &mut record.levels[level][index].0.properties;
+    if is_suspect {
+        properties.ignore_late_bits();
+    } else {
+        properties.late_bits = LateBits::Correct;
+    }
+}
+
+/// Whether a rewritten table stands in front of a table that was ingested with it and has later versions.
+fn is_visibly_misordered(record: &TreeRecord) -> bool {
+    let level_0 = &record.levels[0];
+    level_0.iter().enumerate().any(|(index, (meta, foreign))| {
+        let table = &meta.properties;
+        let ingested = level_0[..index].iter().filter(|(_, foreign)| foreign.is_some());
+        let is_newer = |other: &Properties| {
+            other.largest_sequence == table.largest_sequence
+                && other.largest_version > table.largest_version
+                && other.overlaps(table)
+        };
+        foreign.is_none()
+            && table.late_bits == LateBits::Unverified
+            && ingested.map(|(meta, _)| &meta.properties).any(is_newer)
+    })
+}

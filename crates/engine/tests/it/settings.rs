@@ -1,0 +1,15 @@
+//! The settings that every test starts from.
+
+use kvorum_engine::{KeySections, PurgeKeys, Settings};
+
+/// The server's purge markers, enabled for trees of any name.
+pub(crate) const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "" };
+
+/// The defaults with the features that the server turns on. A bug that needs one of them is invisible with
+/// `Settings::default()`.
+pub(crate) fn server_settings() -> Settings {
+    let mut settings = Settings::default();
+    settings.purge = Some(PURGE);
+    settings.sections = Some(KeySections { first: 0x20, bytes: 12 });
+    settings
+}
