@@ -3,7 +3,7 @@
 use crate::error::Result;
 use crate::namespace::NamespaceId;
 use crate::shard_id::ShardId;
-use kvorum_engine::{Direction, KeySections, PurgeKeys, Snapshot, Tree, View};
+use kvorum_engine::{Direction, KeySections, PurgeKeys, Settings, Snapshot, Tree, View};
 use std::ops::Bound;
 
 /// The kind of a tree key: its first byte. The numbers are part of the format.
@@ -34,7 +34,15 @@ pub const PURGE_KEYS: PurgeKeys =
     PurgeKeys { marker: KeyKind::Purge as u8, covered: KeyKind::Element as u8, trees: "n" };
 
 /// Each kind of elements of each large collection is scanned by itself: their keys begin with kind 1 · incarnation 10 · space 1.
-pub const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
+const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
+
+/// The engine's defaults with the key layout above. Every store of a node is opened from these, in tests too.
+pub fn store_settings() -> Settings {
+    let mut settings = Settings::default();
+    settings.purge = Some(PURGE_KEYS);
+    settings.sections = Some(ELEMENT_SECTIONS);
+    settings
+}
 
 /// Keys up to this length are built on the stack.
 const STACK_KEY_BYTES: usize = 63;

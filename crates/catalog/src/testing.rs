@@ -1,9 +1,10 @@
 //! What tests of several crates share.
 
+use crate::keys::store_settings;
 use crate::namespace::NamespaceId;
 use crate::shard_id::ShardId;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Clock, Parts, Settings, Store, Tree, TreeSettings};
+use kvorum_engine::{Clock, Parts, Store, Tree, TreeSettings};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub fn shard_id(index: u16) -> ShardId {
 /// A store with one tree, on a disk that can be made to fail. Nothing happens in it by itself.
 pub fn store_on(fs: &SimFs, tree: TreeSettings) -> (Store, Tree) {
     let parts = Parts::new(Arc::new(fs.clone()), TestClock::at(1));
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     settings.background_threads = false;
     settings.memory_bytes = 8 << 20;
     let store = Store::open("/data", settings, parts).expect("a store for a test");

@@ -114,10 +114,11 @@ fn folder_id_of(folder: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_engine::{Parts, Settings, Store};
+    use kvorum_catalog::keys::store_settings;
+    use kvorum_engine::{Parts, Store};
 
     fn read(folder: &Path, own: u64) -> (Store, LogTree, Lives) {
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         settings.memory_bytes = 16 << 20;
         let store = Store::open(folder, settings, Parts::real()).unwrap();
         let log_tree = LogTree::open(&store).unwrap();

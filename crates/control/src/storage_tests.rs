@@ -6,6 +6,7 @@ use super::log_tree::LogTree;
 use super::map::{ClusterId, Map, NodeInfo};
 use super::raft::{Entry, StorageError, Types, Vote};
 use super::state_machine::StateMachine;
+use kvorum_catalog::keys::store_settings;
 use kvorum_engine::{Parts, Settings, Store};
 use kvorum_sync::StoreId;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 struct Builder;
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     settings.memory_bytes = 16 << 20;
     settings
 }

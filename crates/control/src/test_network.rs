@@ -6,11 +6,12 @@ use crate::map::NodeInfo;
 use bytes::Bytes;
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::functions::Libraries;
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::system::Found;
 use kvorum_catalog::users::Users;
-use kvorum_engine::{Clock, Parts, Settings, Store};
+use kvorum_engine::{Clock, Parts, Store};
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,7 +252,7 @@ impl Machine {
     pub(super) async fn try_start(&mut self, bootstrap: Bootstrap) -> std::io::Result<()> {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.boots += 1;
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         settings.memory_bytes = 16 << 20;
         let store = loop {
             match Store::open(self.dir.path(), settings.clone(), Parts::real()) {

@@ -187,7 +187,8 @@ fn read_key(key: &Bytes) -> Option<(StoreId, u16, Bytes)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_engine::{Parts, Settings};
+    use kvorum_catalog::keys::store_settings;
+    use kvorum_engine::Parts;
 
     fn hint(to: u64, key: &'static str, version: u64) -> Hint {
         let entry = Entry {
@@ -204,7 +205,7 @@ mod tests {
     #[test]
     fn hints_outlive_a_restart_and_go_once_delivered() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Store::open(dir.path(), Settings::default(), Parts::real()).unwrap();
+        let open = || Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let store = open();
         let mut hints = Hints::open(&store, 1 << 20).unwrap();
         for one in [hint(1, "a", 5), hint(1, "b", 6), hint(2, "a", 5), hint(u64::MAX, "z", 1)] {
@@ -228,7 +229,7 @@ mod tests {
     #[test]
     fn the_newest_of_a_key_is_kept_and_an_older_delivery_leaves_it() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), Settings::default(), Parts::real()).unwrap();
+        let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let mut hints = Hints::open(&store, 1 << 20).unwrap();
         for version in [5, 9, 7] {
             hints.add(&hint(1, "a", version)).unwrap();
@@ -242,7 +243,7 @@ mod tests {
     #[test]
     fn the_hints_of_a_node_are_bounded() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), Settings::default(), Parts::real()).unwrap();
+        let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let mut hints = Hints::open(&store, 300).unwrap();
         let taken = ["a", "b", "c", "d", "e"].map(|key| hints.add(&hint(1, key, 1)).unwrap().is_some());
         assert_eq!(taken, [true, true, true, false, false]);
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn hints_for_removed_nodes_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), Settings::default(), Parts::real()).unwrap();
+        let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let mut hints = Hints::open(&store, 1 << 20).unwrap();
         for one in [hint(1, "a", 5), hint(2, "a", 6), hint(2, "b", 7)] {
             hints.add(&one).unwrap();

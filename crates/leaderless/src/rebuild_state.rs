@@ -160,7 +160,8 @@ impl RebuildState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_engine::{Parts, Settings};
+    use kvorum_catalog::keys::store_settings;
+    use kvorum_engine::Parts;
 
     const HOUR: u64 = 3_600_000;
 
@@ -168,7 +169,7 @@ mod tests {
     fn a_store_remembers_what_it_lacks() {
         let dir = tempfile::tempdir().unwrap();
         let open = || {
-            let store = Store::open(dir.path(), Settings::default(), Parts::real()).unwrap();
+            let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
             let system = Arc::new(System::open(&store).unwrap().0);
             (RebuildState::open(&system, &store).unwrap(), store)
         };

@@ -1,16 +1,17 @@
 use super::*;
 use crate::anti_entropy::RepairMode;
 use crate::anti_entropy::{RepairStep, ShardRepair};
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::namespace::Mode;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Parts, Settings, SystemClock, TreeSettings};
+use kvorum_engine::{Parts, SystemClock, TreeSettings};
 use std::sync::Arc;
 
 const ONE: StoreId = StoreId(1);
 const TWO: StoreId = StoreId(2);
 
 fn replica(me: StoreId) -> LeaderlessReplica {
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     (settings.memory_bytes, settings.background_threads) = (64 << 20, false);
     let parts = Parts::new(Arc::new(SimFs::new(me.0)), Arc::new(SystemClock::new()));
     let store = Store::open("/store", settings, parts).unwrap();

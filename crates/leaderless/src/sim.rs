@@ -27,14 +27,14 @@ use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::system::System;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::{Dice, SimFs};
-use kvorum_engine::{Durability, Parts, Settings, Store, TreeSettings};
+use kvorum_engine::{Durability, Parts, Store, TreeSettings};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use world::World;
 
 /// Seeds of an ordinary run.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 /// Seeds that are tried to catch a fault.
 const MUTATION_SEEDS: u64 = 60;

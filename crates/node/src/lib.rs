@@ -79,7 +79,7 @@ pub use folders::{FolderEntry, FolderPage, FolderQuery, KeyFacts};
 pub use hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
 pub use key_list::KeyList;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
-pub use kvorum_catalog::keys::PURGE_KEYS;
+pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};
 pub use kvorum_catalog::problem::{Problem, Severity};
 pub use kvorum_catalog::settings::NAMESPACES_MAX;

@@ -16,7 +16,6 @@ use crate::settings::{Durability, NodeSettings};
 use crate::timings::Timings;
 use crate::worker::Worker;
 use crate::{execute, transaction};
-use kvorum_catalog::keys::{ELEMENT_SECTIONS, PURGE_KEYS};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
@@ -321,7 +320,7 @@ impl Drop for Inner {
 }
 
 fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
-    let mut store = Settings::default();
+    let mut store = kvorum_catalog::keys::store_settings();
     store.memory_bytes = settings.memory_bytes;
     store.max_value_bytes = settings.max_value_bytes;
     store.background_bytes_per_second = settings.background_bytes_per_second;
@@ -329,8 +328,6 @@ fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
-    store.purge = Some(PURGE_KEYS);
-    store.sections = Some(ELEMENT_SECTIONS);
     store.background_threads = parts.background_threads;
     store
 }

@@ -47,6 +47,7 @@ pub use hard_state::HardStates;
 pub use hard_state::promised_epoch;
 pub use jobs::{Job, JobDone};
 pub use kvorum_catalog::ShardId;
+pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 #[cfg(feature = "mutations")]
 pub use mutations::ReplicaMutations;
 pub use mutations::ReplicaRule;

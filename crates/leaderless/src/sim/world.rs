@@ -4,6 +4,7 @@ use super::background::{Background, Driven};
 use super::client::{Client, Write};
 use super::traffic::InTransit;
 use super::*;
+use kvorum_catalog::keys::store_settings;
 use kvorum_model::slot;
 
 pub(super) const SHARDS: u16 = 4;
@@ -202,7 +203,7 @@ impl World {
     pub(super) fn start(&mut self, at: usize, is_founder: bool) {
         let wall = self.wall_ms(at);
         let node = &mut self.nodes[at];
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         settings.memory_bytes = 4 << 20;
         settings.wal_segment_bytes = 1 << 20;
         settings.background_threads = false;

@@ -10,13 +10,14 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::files::{copy, create_durably, join, parent_of, remove_all, sync_tree};
 use kvorum_catalog::functions::Libraries;
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::system::System;
 use kvorum_catalog::users::Users;
 use kvorum_catalog::{Error, Result};
-use kvorum_engine::{Attributes, Batch, Direction, Durability, Settings, Store, Tree, View};
+use kvorum_engine::{Attributes, Batch, Direction, Durability, Store, Tree, View};
 use kvorum_leaderless::is_shadow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -49,7 +50,7 @@ pub(super) fn merge(
     dir: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<()> {
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.max_value_bytes = Some(VALUE_BYTES_MAX);
     // Memory for a batch with such a value; what is written goes to tables long before.

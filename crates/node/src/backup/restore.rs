@@ -8,10 +8,11 @@ use kvorum_catalog::files::{
     Hasher, Output, create_durably, damaged, failed, join, list, read_pieces, remove_all, remove_quietly,
     sync_tree,
 };
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result};
+use kvorum_engine::Store;
 use kvorum_engine::fs::{File, Fs};
-use kvorum_engine::{Settings, Store};
 use kvorum_replica::promised_epoch;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -204,7 +205,7 @@ pub fn make_own(parts: &NodeParts, dir: &Path) -> Result<String> {
 }
 
 pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.wal_segment_bytes = 1 << 20;
     settings.background_threads = false;

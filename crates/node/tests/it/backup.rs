@@ -3,9 +3,10 @@
 //! `SEED=7 cargo test -p kvorum-node --test it backup` begins with another device, `STEP=1` breaks off at every operation.
 
 use crate::support::{Client, TestClock, Words, try_open};
+use kvorum_catalog::keys::store_settings;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Clock, Parts, Settings, Store};
+use kvorum_engine::{Clock, Parts, Store};
 use kvorum_model::Reply;
 use kvorum_node::backup::{self, Held, Page, held, inspect, restore};
 use kvorum_node::{Node, NodeParts, NodeSettings};
@@ -233,7 +234,7 @@ fn a_store_that_lost_its_epoch_begins_far_above_all_that_it_can_have_given() {
     node.shutdown().unwrap();
     drop(node);
     // As a salvage leaves it whose damage took the state of the store itself.
-    let store = Store::open(DATA, Settings::default(), parts(&clock, &fs).storage).unwrap();
+    let store = Store::open(DATA, store_settings(), parts(&clock, &fs).storage).unwrap();
     assert!(store.drop_tree("sys").unwrap());
     store.close().unwrap();
     drop(store);

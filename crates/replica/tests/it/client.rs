@@ -1,8 +1,8 @@
 //! What clients wrote, and what they were told.
 
-use super::node::Shown;
-use kvorum_engine::Attributes;
-use kvorum_replica::{Done, WriteSet};
+use super::node::{Shown, element_of};
+use kvorum_engine::{Attributes, PurgeKeys};
+use kvorum_replica::{Done, PURGE_KEYS, WriteSet};
 use kvorum_sync::{OpId, StoreId, Token};
 use std::collections::{BTreeMap, HashMap};
 
@@ -62,6 +62,12 @@ impl Client {
             match value {
                 Some(value) => writes.put(key, value, Attributes::default()),
                 None => writes.delete(key, Attributes::default()),
+            }
+            // As for a large collection: the marker purges the elements of the key's earlier values.
+            let marker = [&[PURGE_KEYS.marker], &key[..], b"/"].concat();
+            writes.put(&marker, &PurgeKeys::value(1, None), Attributes::default());
+            if let Some(element) = value.as_ref().and_then(|value| element_of(key, value)) {
+                writes.put(&element, b"", Attributes::default());
             }
         }
         (token, written, writes)

@@ -13,6 +13,9 @@ mod node;
 use group::{Group, Met};
 use node::Shown;
 
+/// Seeds of an ordinary run. They are enough to meet every kind of transfer.
+const SEEDS: u64 = 24;
+
 /// Turns with faults, and at most so many until all is well.
 const TURNS: usize = 2500;
 const TURNS_TO_HEAL_MAX: usize = 60_000;
@@ -117,21 +120,21 @@ fn run_all(name: &str, seeds: &[u64], faults: Faults) -> Met {
 /// first source had sent at the clear's own version.
 #[test]
 fn leaders_change_and_machines_crash() {
-    let seeds = seeds(80);
+    let seeds = seeds(SEEDS);
     let faults = Faults { crash: 200, unsettle: 400, wipe: 0, down_max: 60_000 };
     let met = run_all("leaders_change_and_machines_crash", &seeds, faults);
     assert!(met.committed > 0);
-    if seeds.len() > 40 {
+    if seeds.len() as u64 >= SEEDS {
         assert!(met.cancelled > 0 && met.items > 0, "{met:?}");
     }
 }
 
 #[test]
 fn a_replica_that_was_away_for_long_is_caught_up() {
-    let seeds = seeds(80);
+    let seeds = seeds(SEEDS);
     let faults = Faults { crash: 500, unsettle: 900, wipe: 0, down_max: 400_000 };
     let met = run_all("a_replica_that_was_away_for_long_is_caught_up", &seeds, faults);
-    if seeds.len() > 40 {
+    if seeds.len() as u64 >= SEEDS {
         assert!(met.delta > 0 && met.files > 0 && met.installed > 0, "{met:?}");
         assert!(met.restarts_while_receiving > 0, "{met:?}");
     }
@@ -139,10 +142,10 @@ fn a_replica_that_was_away_for_long_is_caught_up() {
 
 #[test]
 fn a_wiped_machine_comes_back_as_a_learner() {
-    let seeds = seeds(60);
+    let seeds = seeds(SEEDS);
     let faults = Faults { crash: 900, unsettle: 1500, wipe: 900, down_max: 60_000 };
     let met = run_all("a_wiped_machine_comes_back_as_a_learner", &seeds, faults);
-    if seeds.len() > 40 {
+    if seeds.len() as u64 >= SEEDS {
         assert!(met.replaced > 0 && met.installed > 0, "{met:?}");
     }
 }

@@ -1,9 +1,10 @@
 //! A machine with a simulated disk, on which a member may run.
 
 use bytes::Bytes;
+use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Direction, Durability, Parts, Settings, Store, View};
+use kvorum_engine::{Direction, Durability, Parts, Store, View};
 use kvorum_replica::{HardStates, Job, Outbox, ReplicaConfig, ReplicaParts, ShardId, ShardReplica};
 use kvorum_sync::{Moment, StoreId};
 use std::collections::VecDeque;
@@ -69,7 +70,7 @@ impl Node {
     /// Opens the store.
     pub(crate) fn parts(&self, nonce: u64) -> ReplicaParts {
         let parts = Parts::new(Arc::new(self.fs.clone()), TestClock::at(NOW));
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         settings.background_threads = false;
         settings.memory_bytes = 8 << 20;
         settings.memtable_bytes = Some(8 << 10);
@@ -110,9 +111,30 @@ impl Process {
         self.store.synced()
     }
 
+    /// The user keys at the applied index. A lookup must agree with the scan, and find each value's element.
+    /// Markers and elements are left out, because each replica drops purged ones at its own pace.
     pub(crate) fn shown(&self) -> Shown {
-        let view = View::at(self.member.applied().op.version());
-        let range = self.member.tree().range(.., &view, Direction::Forward).unwrap();
-        range.map(|entry| entry.map(|(key, found)| (key, found.version, found.value)).unwrap()).collect()
+        let (tree, view) = (self.member.tree(), View::at(self.member.applied().op.version()));
+        let is_collection = |key: &[u8]| [PURGE_KEYS.marker, PURGE_KEYS.covered].contains(&key[0]);
+        let mut shown = Shown::new();
+        for entry in tree.range(.., &view, Direction::Forward).unwrap() {
+            let (key, found) = entry.unwrap();
+            if is_collection(&key) {
+                continue;
+            }
+            assert_eq!(tree.get(&key, &view).unwrap().as_ref(), Some(&found), "a lookup of {key:?}");
+            if let Some(element) = element_of(&key, &found.value) {
+                let version = tree.get(&element, &view).unwrap().map(|element| element.version);
+                assert_eq!(version, Some(found.version), "the element of {key:?}");
+            }
+            shown.push((key, found.version, found.value));
+        }
+        shown
     }
+}
+
+/// The key of the element that is written with a value of the form `NUMBER:…`.
+pub(crate) fn element_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let number = &value[..value.iter().position(|byte| *byte == b':')?];
+    Some([&[PURGE_KEYS.covered], key, b"/", number].concat())
 }

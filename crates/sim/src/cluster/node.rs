@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kvorum_control::sim_harness::NodeSide;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Durability, Error, Parts, Settings, Store};
+use kvorum_replica::store_settings;
 use kvorum_replica::{HardStates, Job, Outbox, ReplicaInput, ReplicaParts, ShardId, ShardReplica, wire};
 use kvorum_sync::{Alarm, StoreId, Token};
 
@@ -67,7 +68,7 @@ impl Node {
 }
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = store_settings();
     settings.memory_bytes = 4 << 20;
     settings.wal_segment_bytes = 64 << 10;
     settings.disk_reserve_bytes = 1 << 12;

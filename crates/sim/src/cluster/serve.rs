@@ -1,7 +1,7 @@
 //! How a node answers: as its runtime would, it evaluates against the member's tree and lets the member say when the answer may go out.
 
-use kvorum_engine::{Attributes, Batch, Durability, View};
-use kvorum_replica::{Done, Draft, Outbox, ReplicaInput, ReplicaRole, WriteSet, key_hash};
+use kvorum_engine::{Attributes, Batch, Durability, PurgeKeys, View};
+use kvorum_replica::{Done, Draft, Outbox, PURGE_KEYS, ReplicaInput, ReplicaRole, WriteSet, key_hash};
 use kvorum_sync::{Epoch, KeyState, OpId, ReadScope, ShortList, Token};
 
 use super::node::RunningNode;
@@ -15,14 +15,33 @@ pub(super) fn name(key: Key) -> Vec<u8> {
     format!("key:{key}").into_bytes()
 }
 
-/// What a view of the member's tree has of a key: its version, and its value. `None`: the store does not say.
+/// Each value is stored like a large collection: its key names an element, and the next write of the key
+/// purges that element with a marker.
+fn collection_key(kind: u8, key: Key, value: Value) -> Vec<u8> {
+    let incarnation = value.map(u64::to_be_bytes);
+    [&[kind][..], &key.to_be_bytes(), incarnation.as_ref().map_or(&[], |bytes| bytes)].concat()
+}
+
+/// Read in place of a value whose element is missing. No client writes it, so the checkers reject it.
+const LOST_ELEMENT: u64 = u64::MAX;
+
+/// The version and value of a key in a view of the member's tree. `None` if the store cannot be read.
 pub(super) fn look(up: &RunningNode, key: Key, at: OpId) -> Option<(u64, Value)> {
-    let found = up.member.tree().get(&name(key), &View::at(at.version())).ok()?;
-    Some(found.map_or((0, None), |found| {
-        let bytes: Option<[u8; 8]> = found.value.as_ref().try_into().ok();
-        let value = bytes.map(u64::from_le_bytes).filter(|_| found.is_value());
-        (found.version, value)
-    }))
+    let get = |key: &[u8]| up.member.tree().get(key, &View::at(at.version())).ok();
+    let Some(found) = get(&name(key))? else { return Some((0, None)) };
+    let bytes: Option<[u8; 8]> = found.value.as_ref().try_into().ok();
+    let value = bytes.map(u64::from_le_bytes).filter(|_| found.is_value());
+    let is_whole = value.is_none()
+        || get(&collection_key(PURGE_KEYS.covered, key, value))?.is_some_and(|element| element.is_value());
+    Some((found.version, if is_whole { value } else { Some(LOST_ELEMENT) }))
+}
+
+fn put(writes: &mut WriteSet, key: Key, value: Value) {
+    let plain = Attributes::default();
+    writes.put(&collection_key(PURGE_KEYS.marker, key, None), &PurgeKeys::value(1, None), plain);
+    let Some(number) = value else { return writes.delete(&name(key), plain) };
+    writes.put(&name(key), &number.to_le_bytes(), plain);
+    writes.put(&collection_key(PURGE_KEYS.covered, key, value), b"", plain);
 }
 
 impl World {
@@ -161,12 +180,7 @@ impl World {
         if puts.clear {
             writes.clear();
         }
-        for (key, value) in puts.puts {
-            match value {
-                Some(value) => writes.put(&name(key), &value.to_le_bytes(), Attributes::default()),
-                None => writes.delete(&name(key), Attributes::default()),
-            }
-        }
+        puts.puts.into_iter().for_each(|(key, value)| put(&mut writes, key, value));
         self.propose(node, token, request, writes, reads);
     }
 

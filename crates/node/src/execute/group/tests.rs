@@ -10,10 +10,11 @@ use crate::limits::Limits;
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use crate::ranks::{RankSettings, Ranks};
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings};
+use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, TreeSettings};
 use kvorum_model::{Args, CommandSpec, resolve};
 use kvorum_sync::Epoch;
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl World {
 
     fn on(fs: &SimFs) -> World {
         let parts = Parts::new(Arc::new(fs.clone()), TestClock::at(NOW_MS));
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         (settings.background_threads, settings.memory_bytes) = (false, 8 << 20);
         let store = Store::open("/data", settings, parts).unwrap();
         let tree = store.tree("t", TreeSettings::with_history()).unwrap();

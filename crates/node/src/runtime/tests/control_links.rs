@@ -4,12 +4,13 @@ use crate::runtime::ControlLinks;
 use bytes::Bytes;
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::functions::Libraries;
+use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::system::Found;
 use kvorum_catalog::users::Users;
 use kvorum_control::{Applied, Bootstrap, Change, Control, ControlParts, Map, NamespaceRow, NodeInfo};
-use kvorum_engine::{Parts, Settings, Store};
+use kvorum_engine::{Parts, Store};
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Transport, TransportSettings};
 use parking_lot::Mutex;
@@ -82,7 +83,7 @@ impl Node {
 
     async fn start(&mut self, bootstrap: Bootstrap) {
         self.boots += 1;
-        let mut settings = Settings::default();
+        let mut settings = store_settings();
         settings.memory_bytes = 16 << 20;
         let parts = Parts::real();
         let store = Store::open(self.dir.path(), settings, parts.clone()).unwrap();
