@@ -6,7 +6,7 @@ use crate::meter::Meter;
 use crate::output::tell_line;
 use crate::settings::Settings;
 use kvorum_engine::fs::StdFs;
-use kvorum_engine::{CheckProgress, Checked, Error, Parts};
+use kvorum_engine::{CheckProgress, Checked, Error, Misordered, Parts};
 use kvorum_node::NodeParts;
 use kvorum_node::backup;
 use std::path::Path;
@@ -20,11 +20,10 @@ pub(crate) fn check(settings: &Settings, dir: &Path, saving: Option<&Saving>) ->
         };
     }
     backup::refuse_unfinished(&StdFs, dir).map_err(|error| error.to_string())?;
-    let mut engine = kvorum_engine::Settings::default();
+    let mut engine = kvorum_node::store_settings();
     engine.wal_dir.clone_from(&settings.wal_dir);
     engine.memory_bytes = settings.memory_bytes();
     engine.max_value_bytes = settings.max_value_bytes;
-    engine.purge = Some(kvorum_node::PURGE_KEYS);
     let parts = Parts::real();
     let Some(saving) = saving else { return check_store(&engine, &parts, dir) };
     let (saved, target) = match saving {
@@ -88,7 +87,32 @@ fn tell(dir: &Path, checked: &Checked) -> Result<(), String> {
             checked.torn_operations
         );
     }
+    checked.misordered.iter().for_each(report_misordered);
+    if checked.is_clean() && !checked.misordered.is_empty() {
+        return Err(format!(
+            "the files in {} are intact, but an earlier build left tables in the wrong order. See \"Tables in \
+             the wrong order\" in docs/operations.md",
+            dir.display()
+        ));
+    }
     verdict(dir, checked.damage_count)
+}
+
+fn report_misordered(found: &Misordered) {
+    let Misordered { tree, hidden_entries, revived_entries, .. } = found;
+    let tree = tree.escape_debug();
+    if *hidden_entries > 0 {
+        tell_line!(
+            "tree {tree}: old versions hide newer entries ({hidden_entries}). Starting the node repairs this; \
+             then run `kvorum cluster verify`"
+        );
+    }
+    if *revived_entries > 0 {
+        tell_line!(
+            "tree {tree}: cancelled writes may be visible again ({revived_entries}). This cannot be repaired \
+             in place: replace the node with an empty one, which copies its data from the others"
+        );
+    }
 }
 
 fn verdict(dir: &Path, damages: u64) -> Result<(), String> {

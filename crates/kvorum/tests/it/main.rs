@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod doors;
 mod folder;
+mod format_2;
 mod functions;
 mod hangup;
 mod health;

@@ -16,7 +16,7 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released").join(name)
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a folder");
     for entry in std::fs::read_dir(from).expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -35,7 +35,7 @@ fn large() -> String {
 }
 
 /// Repeats a command until a leader takes it.
-fn patiently(client: &mut Client, words: &[&str]) -> Reply {
+pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
     loop {
         match client.call(words) {
             Reply::Error(text)

@@ -1,0 +1,107 @@
+//! Stores of format 2, as build ec7580b wrote them, open whole: a standalone node, its backup, and a cluster.
+//!
+//! Each got large collections with the elements 0 to 199 and a flush. Then, only in the log, it got the elements
+//! 200 to 249, two deletions of elements, two of whole sets, a function and a user. The nodes ran with
+//! `--memory 16MiB`, the cluster with `--database-shards 1`. The zeros at the end of the log files are left out.
+
+use crate::backup::{restore, succeeded};
+use crate::process::{Node, Reply, run};
+use crate::released::{copy, patiently};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-2").join(name)
+}
+
+fn unpack(name: &str, data: &Path) {
+    copy(&fixture(name), data);
+    for entry in std::fs::read_dir(data.join("wal")).expect("a log") {
+        let path = entry.expect("an entry").path();
+        if path.extension().is_some_and(|extension| extension == "wal") {
+            let file = std::fs::File::options().write(true).open(path).expect("a segment");
+            file.set_len(SEGMENT_BYTES).expect("its zeros");
+        }
+    }
+    succeeded(&check(data));
+}
+
+fn check(data: &Path) -> std::process::Output {
+    run(Command::new(env!("CARGO_BIN_EXE_kvorum")).arg("check").arg(data))
+}
+
+fn has_everything(node: &Node) {
+    let mut client = node.connect();
+    let mut call = |command: &str| patiently(&mut client, &command.split(' ').collect::<Vec<_>>());
+    let all = |prefix: &str, from| {
+        Reply::Array((from..250).map(|number| Reply::bulk(&format!("{prefix}{number}"))).collect())
+    };
+    assert_eq!(call("LRANGE list 0 -1"), all("", 1));
+    assert_eq!(call("ZRANGE zset 0 -1"), all("m", 0));
+    let counts = [
+        ("DBSIZE", 6),
+        ("HLEN hash", 249),
+        ("HEXISTS hash f7", 0),
+        ("HSTRLEN hash f8", 1),
+        ("HSTRLEN hash f249", 3),
+        ("SINTERCARD 2 set set", 250),
+        ("XLEN stream", 2),
+        ("EXISTS deleted", 0),
+        ("STRLEN overwritten", 6),
+        ("FCALL answer 0", 42),
+    ];
+    counts
+        .into_iter()
+        .for_each(|(command, count)| assert_eq!(call(command), Reply::Integer(count), "{command}"));
+    assert_eq!(call("AUTH app secret"), Reply::ok());
+}
+
+#[test]
+fn a_standalone_node_and_its_backup_open() {
+    let dir = TempDir::new().expect("a directory");
+    let (data, restored) = (dir.path().join("data"), dir.path().join("restored"));
+    unpack("node", &data);
+    succeeded(&restore(&fixture("backup"), &restored));
+    for data in [&data, &data, &restored] {
+        let node = Node::start(data, &["--memory", "16MiB"]);
+        has_everything(&node);
+        node.kill();
+    }
+}
+
+#[test]
+fn a_cluster_opens() {
+    // The addresses are stored in the cluster's map, so two runs of this test must take turns.
+    let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-format-2-cluster.lock"));
+    turn.as_ref().expect("a file").lock().expect("its turn");
+    let dir = TempDir::new().expect("a directory");
+    let peers = [1, 2, 3].map(|number| format!("n{number}=127.91.8.{number}:7379")).join(",");
+    let start = |name: &str| {
+        let data = dir.path().join(name);
+        unpack(name, &data);
+        Node::start(&data, &["--memory", "16MiB", "--name", name, "--peers", &peers])
+    };
+    let nodes = std::thread::scope(|scope| {
+        ["n1", "n2", "n3"]
+            .map(|name| scope.spawn(move || start(name)))
+            .map(|start| start.join().expect("a node"))
+    });
+    nodes.iter().for_each(has_everything);
+}
+
+/// The engine's tests describe this store.
+#[test]
+fn check_names_misordered_trees_and_the_remedy() {
+    let output = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests/fixtures/misordered"));
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    for expected in
+        ["tree overwritten: old versions hide", "tree retracted: cancelled writes", "replace the node"]
+    {
+        assert!(text.contains(expected), "{text}");
+    }
+    assert!(!text.contains("healthy") && !text.contains("no damage"), "{text}");
+}
