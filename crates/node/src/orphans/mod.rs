@@ -122,7 +122,8 @@ impl OrphanSweep {
                 let Some(last) = page.last() else { break };
                 records -= page.len() as u64;
                 after = Some(last.record.to_vec());
-                let (orphans, with_due_fields) = orphan::among(tree, page, local.time.now())?;
+                let (orphans, with_due_fields) =
+                    orphan::among(tree, &local.store.snapshot(), page, local.time.now())?;
                 if let Some(namespace) = local.namespaces.get(shard.namespace)
                     && !with_due_fields.is_empty()
                 {

@@ -1,10 +1,16 @@
-//! Which incarnations are orphans.
+//! Decides which incarnations are orphans.
+//!
+//! A purge is replicated and cannot be undone, so one wrong read must not cause it. An incarnation is an orphan
+//! only if a lookup of its key says so, a scan of the same snapshot finds the same entry, that entry is not older
+//! than the owner record, and another lookup under the latch agrees.
 
 use super::entries::{OWNER, key, may_be_expanded, names};
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
-use kvorum_engine::{Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Tree, View};
+use kvorum_engine::{
+    Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
+};
 use kvorum_model::{TAG_HASH, fields_due_from, gone_since};
 use std::ops::Bound;
 
@@ -21,6 +27,8 @@ pub(super) struct Owned {
     pub(super) record: Bytes,
     /// The key that the incarnation belongs to.
     owner: Bytes,
+    /// The record's version. The key's metadata entry was written with it.
+    version: Version,
 }
 
 /// An incarnation that nothing names, as it was when it was read.
@@ -86,14 +94,19 @@ pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Ve
     let range = tree.range((low, Bound::Excluded(&[OWNER + 1][..])), &View::newest(), Direction::Forward)?;
     let owned = |entry: kvorum_engine::Result<(Bytes, Found)>| {
         let (record, found) = entry?;
-        Ok(Owned { record, owner: found.value })
+        Ok(Owned { record, owner: found.value, version: found.version })
     };
     range.take(usize::try_from(records).unwrap_or(usize::MAX)).map(owned).collect()
 }
 
-/// Those of the owner records that seem to be orphans', and the keys of hashes with fields that are due. Blocks.
-pub(super) fn among(tree: &Tree, page: Vec<Owned>, now_ms: u64) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
-    let view = View::newest();
+/// Returns the orphans among these owner records, and the keys of hashes with fields that are due. Blocks.
+pub(super) fn among(
+    tree: &Tree,
+    snapshot: &Snapshot,
+    page: Vec<Owned>,
+    now_ms: u64,
+) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
+    let view = View::newest().of(snapshot);
     let look = Look {
         version: &|key| Ok(Some(tree.version_of(key, &view)?)),
         value: &|key| Ok(Some(tree.get(key, &view)?)),
@@ -101,15 +114,45 @@ pub(super) fn among(tree: &Tree, page: Vec<Owned>, now_ms: u64) -> Result<(Vec<O
     let (mut orphans, mut with_due_fields) = (Vec::new(), Vec::new());
     for owned in page {
         match owned.fate(now_ms, &look)? {
-            Some(Fate::IsOrphan) => {
-                let entries = elements(tree, owned.incarnation())?;
-                orphans.push(Orphan { owned, entries });
-            }
+            Some(Fate::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
             Some(Fate::HasDueFields) => with_due_fields.push(owned.owner),
             Some(Fate::Lives) | None => {}
         }
     }
     Ok((orphans, with_due_fields))
+}
+
+/// Asks a scan for a second opinion. Unlike a lookup it merges all tables, and relies on neither filters nor
+/// late bits.
+fn confirm(tree: &Tree, view: &View<'_>, owned: Owned) -> Result<Option<Orphan>> {
+    let metadata = user_key(&owned.owner);
+    let looked_up = tree.version_of(&metadata, view)?;
+    let mut scan =
+        tree.scan(&metadata[..]..=&metadata[..], view, Direction::Forward, ScanLimit::NONE)?.keys_only();
+    let scanned = match scan.step()? {
+        Scanned::Entry(_, found) => Some(found.version),
+        _ => None,
+    };
+    if !reads_agree(looked_up, scanned, owned.version) {
+        // Compaction may have turned an expired entry into a tombstone between the two reads.
+        if tree.version_of(&metadata, view)? == looked_up {
+            tracing::error!(
+                event = "reads_disagree",
+                tree = &*tree.name(),
+                "reads of one key contradict each other, so its collection is not purged. Run `kvorum cluster \
+                 verify`, and `kvorum check` on the stopped node"
+            );
+        }
+        return Ok(None);
+    }
+    let entries = elements(tree, owned.incarnation())?;
+    Ok(Some(Orphan { owned, entries }))
+}
+
+/// Whether a lookup and a scan of a metadata entry agree with each other and with the owner record's version.
+fn reads_agree(looked_up: Option<FoundVersion>, scanned: Option<Version>, owner_version: Version) -> bool {
+    let value = looked_up.filter(|found| found.kind == FoundKind::Value).map(|found| found.version);
+    value == scanned && value.is_none_or(|version| version >= owner_version)
 }
 
 /// Whether it is an orphan still. Asked under the latch: reads memory only. `is_final`: whether the entry of a version can't be taken back.
@@ -148,6 +191,24 @@ fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
             Scanned::Entry(..) => count += 1,
             Scanned::LimitReached => return Ok(UNCOUNTED),
             Scanned::End | Scanned::WouldRead => return Ok(count),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lookup_counts_only_if_the_scan_finds_the_same_entry() {
+        let found =
+            |kind, version| Some(FoundVersion { version, sequence: 0, kind, expires_at: None, tag: 0 });
+        let (value, tombstone) = (found(FoundKind::Value, 7), found(FoundKind::Tombstone, 7));
+        for (looked_up, scanned) in [(value, Some(7)), (tombstone, None), (None, None)] {
+            assert!(reads_agree(looked_up, scanned, 5), "{looked_up:?}");
+        }
+        for (looked_up, scanned) in [(value, Some(9)), (value, None), (tombstone, Some(9)), (None, Some(9))] {
+            assert!(!reads_agree(looked_up, scanned, 5), "{looked_up:?} and {scanned:?}");
         }
     }
 }

@@ -89,6 +89,23 @@ fn only_what_no_key_leads_to_is_purged() {
     assert_eq!((node.sweep_orphans().unwrap(), node.stats().orphans_purged), (0, 4), "each is purged once");
 }
 
+/// A misordered store answered a lookup with the packed list that the key had held before it grew, and the
+/// sweep purged the live list on all replicas.
+#[test]
+fn a_value_that_is_older_than_the_owner_record_purges_nothing() {
+    let (_dir, node) = open();
+    run(&node, "RPUSH list packed");
+    let shard = shard_of(NamespaceId::ZERO, b"list");
+    let (tree, key) = (node.inner.tree(shard).unwrap(), user_key(b"list"));
+    expand(&node, "list", 1, Attributes { expires_at: None, tag: TAG_SET });
+    // Without the newer metadata entry every read finds the packed one.
+    let mut batch = Batch::new();
+    batch.retract(tree, &key, tree.version_of(&key, &View::newest()).unwrap().unwrap().version);
+    drop(node.inner.store.write(&batch, Durability::Buffered).unwrap());
+    assert_eq!(node.sweep_orphans().unwrap(), 0);
+    assert_eq!((with(&node, OWNER), with(&node, PURGE_KEYS.marker)), (vec![1], vec![]));
+}
+
 /// Fields that expire write nothing: without the sweep those of a hash that is not written to would stay for ever.
 #[test]
 fn hashes_with_due_fields_are_found() {
