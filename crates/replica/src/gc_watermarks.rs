@@ -4,8 +4,10 @@
 use kvorum_sync::{Moment, OpId};
 use std::collections::VecDeque;
 
-/// Checkpoints remembered with their moments.
-const SAMPLES_MAX: usize = 128;
+/// The gap between two samples is at most this fraction of their age, so a watermark is late by no more than
+/// this fraction of its period. The number of samples grows with the logarithm of the period: about 250 for a
+/// day.
+const GAP_FRACTION: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct GcWatermarks {
@@ -43,19 +45,24 @@ impl GcWatermarks {
         GcWatermarks { history, ..GcWatermarks::default() }
     }
 
-    /// Remembers the durable applied index. When there are too many moments, every other one goes.
-    pub(super) fn sample(&mut self, now: Moment) {
+    /// Records the durable applied index, and drops the samples that no period of up to `longest_micros` needs.
+    pub(super) fn sample(&mut self, now: Moment, longest_micros: u64) {
+        while self.samples.get(1).is_some_and(|(at, _)| now.micros_since(*at) >= longest_micros) {
+            self.samples.pop_front();
+        }
         if self.samples.back().is_some_and(|(_, last)| *last >= self.durable) {
             return;
         }
-        if self.samples.len() == SAMPLES_MAX {
-            let mut keep = false;
-            self.samples.retain(|_| {
-                keep = !keep;
-                keep
-            });
-        }
         self.samples.push_back((now, self.durable));
+        let mut index = 1;
+        while let Some(&(newer, _)) = self.samples.get(index + 1) {
+            let (older, _) = self.samples[index - 1];
+            if newer.micros_since(older) <= now.micros_since(newer) / GAP_FRACTION {
+                self.samples.remove(index);
+            } else {
+                index += 1;
+            }
+        }
     }
 
     /// The applied index that was durable so long ago.
@@ -69,18 +76,39 @@ impl GcWatermarks {
 mod tests {
     use super::*;
 
+    const SECOND: u64 = 1_000_000;
+
+    /// The samples were halved whenever there were 128, so under steady writes only the very first one grew
+    /// older than eight minutes: followers never dropped a tombstone.
     #[test]
-    fn a_gc_watermark_is_an_applied_index_that_was_durable_long_enough_ago() {
+    fn under_steady_writes_a_watermark_is_never_early_and_at_most_a_tenth_late() {
+        let periods = [5, 600, 36 * 3600];
         let mut floors = GcWatermarks::default();
-        for second in 1..=300 {
+        for second in 1..=48 * 3600 {
+            let now = Moment(second * SECOND);
             floors.applied_durable(OpId::from_version(second), second);
-            floors.sample(Moment(second * 1_000_000));
+            floors.sample(now, periods[2] * SECOND);
+            assert!(floors.samples.len() <= 320, "{} samples", floors.samples.len());
+            for period in periods {
+                let (watermark, due) =
+                    (floors.aged(now, period * SECOND).version(), second.saturating_sub(period));
+                assert!(watermark <= due, "early at {second} s with a period of {period} s");
+                assert!(
+                    watermark + period / 10 >= due,
+                    "{watermark} at {second} s with a period of {period} s"
+                );
+            }
         }
-        assert!(floors.samples.len() <= SAMPLES_MAX);
-        let now = Moment(300_000_000);
-        assert_eq!(floors.aged(now, 0), OpId::from_version(300));
-        let old = floors.aged(now, 100_000_000);
-        assert!(old <= OpId::from_version(200) && old >= OpId::from_version(190), "{old}");
-        assert_eq!(floors.aged(now, 400_000_000), OpId::ZERO);
+    }
+
+    #[test]
+    fn the_last_write_before_a_pause_ages_and_older_samples_are_dropped() {
+        let mut floors = GcWatermarks::default();
+        for second in 1..=2000 {
+            floors.applied_durable(OpId::from_version(second.min(1000)), second);
+            floors.sample(Moment(second * SECOND), 600 * SECOND);
+        }
+        assert_eq!(floors.aged(Moment(2000 * SECOND), 600 * SECOND), OpId::from_version(1000));
+        assert_eq!(floors.samples.len(), 1);
     }
 }

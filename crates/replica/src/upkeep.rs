@@ -23,7 +23,7 @@ impl ShardReplica {
         if self.halted.is_some() || !self.waiting.is_empty() {
             return Ok(());
         }
-        self.floors.sample(now);
+        self.floors.sample(now, history_micros.max(self.config.tombstone_micros));
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
         let history = self.floors.aged(now, history_micros).min(pinned).min(self.replica.floor_limit());
         if history > self.floors.history {
