@@ -14,7 +14,7 @@ pub struct Scripts(Recent<Arc<Script>>);
 impl Scripts {
     /// An empty cache.
     pub fn new(bytes_max: usize) -> Scripts {
-        Scripts(Recent::new(bytes_max))
+        Scripts(Recent::new(bytes_max, bytes_max / OVERHEAD_BYTES))
     }
 
     /// Adds a script. One that is larger than the limit is not kept.

@@ -16,6 +16,9 @@ use std::rc::Rc;
 /// Limit for the instructions with which a library registers its functions.
 const LOAD_INSTRUCTIONS_MAX: u64 = 10_000_000;
 
+/// The most functions that one library may register.
+const FUNCTIONS_MAX: usize = 10_000;
+
 const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one \
                         character long";
 
@@ -143,12 +146,12 @@ pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
         if meter.registered.borrow().is_none() {
             return Err(raised("redis.register_function can only be called on FUNCTION LOAD command"));
         }
-        let new = match arguments.len() {
+        let (info, function) = match arguments.len() {
             1 => named(arguments)?,
             2 => positional(arguments)?,
             _ => return Err(raised("wrong number of arguments to redis.register_function")),
         };
-        register(meter, new)
+        register(meter, Registered { info, function: arguments.lua.create_registry_value(function)? })
     })
 }
 
@@ -160,6 +163,9 @@ fn register(meter: &Rc<Meter>, new: Registered) -> mlua::Result<()> {
     let all = registered.get_or_insert_default();
     if all.iter().any(|known| known.info.name == new.info.name) {
         return Err(raised("Function already exists in the library"));
+    }
+    if all.len() == FUNCTIONS_MAX {
+        return Err(raised(&format!("a library can register at most {FUNCTIONS_MAX} functions")));
     }
     all.push(new);
     Ok(())
@@ -174,7 +180,7 @@ fn text(value: &Value) -> Option<String> {
     }
 }
 
-fn positional(arguments: &Arguments<'_>) -> mlua::Result<Registered> {
+fn positional(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function)> {
     let Some(name) = arguments.get(1).and_then(text) else {
         return Err(raised("first argument to redis.register_function must be a string"));
     };
@@ -182,10 +188,10 @@ fn positional(arguments: &Arguments<'_>) -> mlua::Result<Registered> {
         return Err(raised("second argument to redis.register_function must be a function"));
     };
     let info = FunctionInfo { name, description: None, flags: ScriptFlags::default() };
-    Ok(Registered { info, function: function.clone() })
+    Ok((info, function.clone()))
 }
 
-fn named(arguments: &Arguments<'_>) -> mlua::Result<Registered> {
+fn named(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function)> {
     let Some(Value::Table(table)) = arguments.get(1) else {
         let text = "calling redis.register_function with a single argument is only applicable to Lua table \
                     (representing named arguments).";
@@ -222,5 +228,5 @@ fn named(arguments: &Arguments<'_>) -> mlua::Result<Registered> {
     }
     let name = name.ok_or_else(|| raised("redis.register_function must get a function name argument"))?;
     let function = function.ok_or_else(|| raised("redis.register_function must get a callback argument"))?;
-    Ok(Registered { info: FunctionInfo { name, description, flags }, function })
+    Ok((FunctionInfo { name, description, flags }, function))
 }

@@ -11,11 +11,17 @@ use crate::reply::Converter;
 use crate::sandbox::Sandbox;
 use crate::script::{Script, ScriptFlags};
 use kvorum_model::{ErrorReply, Reply};
-use mlua::{Function, Lua, Value};
+use mlua::{Function, Lua, RegistryKey, Value};
 use std::rc::Rc;
 
 /// Estimated overhead of a key or argument in bytes.
 const ARGUMENT_BYTES: usize = 64;
+
+/// The most scripts, and the most libraries, that are kept in compiled form.
+const COMPILED_MAX: usize = 4096;
+
+/// Bytes that a library counts in its cache for each of its functions, beside the name and description.
+const FUNCTION_BYTES: usize = 32;
 
 /// Limits for all scripts of an interpreter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +40,7 @@ impl Default for Limits {
 
 /// A script or function to execute.
 struct Job<'a> {
-    function: &'a Function,
+    function: &'a RegistryKey,
     /// The name in error messages.
     name: &'a str,
     flags: ScriptFlags,
@@ -44,18 +50,21 @@ struct Job<'a> {
 /// A Lua interpreter, for one thread. It needs 1 MiB of that thread's stack.
 ///
 /// A Lua state serves many scripts. One that can't be emptied of what a script has left behind is replaced before the next script.
+/// So is one that has become unusable.
 pub struct Interpreter {
     limits: Limits,
     sandbox: Option<Rc<Sandbox>>,
-    compiled: Recent<Function>,
+    /// Cached functions live in Lua's registry. An mlua handle would take one of only 8,000 slots, which the
+    /// arguments of `redis.call` need too.
+    compiled: Recent<Rc<RegistryKey>>,
     libraries: Recent<Rc<[Registered]>>,
 }
 
 impl Interpreter {
     /// An interpreter. Its Lua state is made for the first script.
     pub fn new(limits: Limits) -> Interpreter {
-        let (compiled, libraries) =
-            (Recent::new(limits.compiled_bytes_max), Recent::new(2 * limits.compiled_bytes_max));
+        let compiled = Recent::new(limits.compiled_bytes_max, COMPILED_MAX);
+        let libraries = Recent::new(2 * limits.compiled_bytes_max, COMPILED_MAX);
         Interpreter { limits, sandbox: None, compiled, libraries }
     }
 
@@ -101,7 +110,15 @@ impl Interpreter {
         self.execute(&job, call, host)
     }
 
-    fn execute(&self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
+    fn execute(&mut self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
+        let outcome = self.call(job, call, host);
+        if matches!(outcome, Ok(Reply::Error(_))) {
+            self.discard_if_broken();
+        }
+        outcome
+    }
+
+    fn call(&self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
         if call.read_only && !job.flags.undeclared && !job.flags.no_writes {
             let text = "ERR Can not execute a script with write flag using *_ro command.";
             return Ok(Reply::Error(ErrorReply::new(text)));
@@ -149,8 +166,14 @@ impl Interpreter {
         if let Some(functions) = self.libraries.get(&digest) {
             return Ok(functions);
         }
-        let functions: Rc<[Registered]> = functions::load(&sandbox, library)?.into();
-        self.libraries.insert(digest, functions.clone(), library.text().len());
+        let functions: Rc<[Registered]> =
+            functions::load(&sandbox, library).inspect_err(|_| self.discard_if_broken())?.into();
+        let bytes_of = |Registered { info, .. }: &Registered| {
+            FUNCTION_BYTES + info.name.len() + info.description.as_ref().map_or(0, String::len)
+        };
+        // A loop can register far more functions than the length of the text suggests.
+        let bytes = library.text().len().max(functions.iter().map(bytes_of).sum());
+        self.libraries.insert(digest, functions.clone(), bytes);
         Ok(functions)
     }
 
@@ -166,13 +189,17 @@ impl Interpreter {
     }
 
     /// Compiles a script in a state with enough free memory.
-    fn prepare(&mut self, script: &Script) -> Result<Function, ErrorReply> {
+    fn prepare(&mut self, script: &Script) -> Result<Rc<RegistryKey>, ErrorReply> {
         let sandbox = self.state()?;
         let digest = script.digest();
         if let Some(function) = self.compiled.get(&digest) {
             return Ok(function);
         }
-        let function = compile_script(&sandbox.lua, script.lua(), "@user_script").map_err(|message| {
+        let stored =
+            |function: Function| sandbox.lua.create_registry_value(function).map_err(|e| e.to_string());
+        let function = compile_script(&sandbox.lua, script.lua(), "@user_script").and_then(stored);
+        let function = function.map(Rc::new).map_err(|message| {
+            self.discard_if_broken();
             ErrorReply::new(format!("ERR Error compiling script (new function): {message}"))
         })?;
         self.compiled.insert(digest, function.clone(), script.text().len());
@@ -185,14 +212,26 @@ impl Interpreter {
         let is_full = || sandbox.lua.used_memory() > self.limits.memory_bytes_max / 2;
         let mut is_spoilt = sandbox.tidy().is_err();
         if is_full() {
+            sandbox.lua.expire_registry_values();
             // The first round may have begun before the last script ended.
             is_spoilt |= sandbox.lua.gc_collect().is_err() || sandbox.lua.gc_collect().is_err();
         }
         if is_spoilt || is_full() {
-            self.compiled.clear();
-            self.libraries.clear();
-            self.sandbox = None;
+            self.discard();
         }
+    }
+
+    /// Called after an error, so that a fault of the state fails one script and not all later ones.
+    fn discard_if_broken(&mut self) {
+        if self.sandbox.as_ref().is_some_and(|sandbox| !sandbox.is_usable()) {
+            self.discard();
+        }
+    }
+
+    fn discard(&mut self) {
+        self.compiled.clear();
+        self.libraries.clear();
+        self.sandbox = None;
     }
 }
 
@@ -232,5 +271,30 @@ fn plain_text(value: &Value) -> Option<String> {
         Value::Number(number) => Some(general(*number, LUA_DIGITS)),
         Value::Boolean(truth) => Some(truth.to_string()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn script(number: usize) -> Script {
+        Script::new(format!("return {number}").into()).unwrap()
+    }
+
+    #[test]
+    fn the_number_of_compiled_scripts_is_bounded() {
+        let mut interpreter = Interpreter::new(Limits::default());
+        (0..COMPILED_MAX + 100).for_each(|number| interpreter.check(&script(number)).unwrap());
+        assert_eq!(interpreter.compiled.len(), COMPILED_MAX);
+    }
+
+    #[test]
+    fn a_state_without_free_handles_is_replaced() {
+        let mut interpreter = Interpreter::new(Limits::default());
+        let sandbox = interpreter.state().unwrap();
+        let leaked: Vec<_> = std::iter::from_fn(|| sandbox.lua.create_table().ok()).collect();
+        assert!(interpreter.check(&script(1)).is_err(), "{} handles were not all", leaked.len());
+        interpreter.check(&script(1)).unwrap();
     }
 }

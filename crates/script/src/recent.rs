@@ -1,4 +1,4 @@
-//! A cache by digest with a size limit, which drops the least recently used values.
+//! A cache by digest with limits on size and count, which drops the least recently used values.
 
 use crate::script::Digest;
 use std::collections::{BTreeMap, HashMap};
@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 #[derive(Debug)]
 pub(crate) struct Recent<V> {
     bytes_max: usize,
+    entries_max: usize,
     bytes: usize,
     known: HashMap<Digest, Known<V>>,
     /// Time of the last use → digest; the first one is dropped next.
@@ -21,8 +22,8 @@ struct Known<V> {
 }
 
 impl<V: Clone> Recent<V> {
-    pub(crate) fn new(bytes_max: usize) -> Recent<V> {
-        Recent { bytes_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
+    pub(crate) fn new(bytes_max: usize, entries_max: usize) -> Recent<V> {
+        Recent { bytes_max, entries_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
     }
 
     /// Adds a value of `bytes`, unless the digest is known or the value alone exceeds the limit.
@@ -34,7 +35,7 @@ impl<V: Clone> Recent<V> {
         self.uses += 1;
         self.order.insert(self.uses, digest);
         self.known.insert(digest, Known { value, bytes, used: self.uses });
-        while self.bytes > self.bytes_max {
+        while self.bytes > self.bytes_max || self.known.len() > self.entries_max {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             if let Some(gone) = self.known.remove(&oldest) {
                 self.bytes -= gone.bytes;

@@ -1,7 +1,7 @@
 //! Functions that a library has registered.
 
 use crate::script::ScriptFlags;
-use mlua::Function;
+use mlua::RegistryKey;
 
 /// A function that a library has registered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,9 +14,8 @@ pub struct FunctionInfo {
     pub flags: ScriptFlags,
 }
 
-/// A function together with its value in a Lua state.
-#[derive(Clone)]
+/// A function together with its value in the registry of a Lua state.
 pub(crate) struct Registered {
     pub(crate) info: FunctionInfo,
-    pub(crate) function: Function,
+    pub(crate) function: RegistryKey,
 }

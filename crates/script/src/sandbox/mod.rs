@@ -33,6 +33,9 @@ const INNER: [&str; 8] =
 const LIBRARIES: [&str; 9] =
     ["string", "table", "math", "coroutine", "redis", "cjson", "cmsgpack", "struct", "bit"];
 
+/// Free handles without which a state counts as broken.
+const SPARE_HANDLES: usize = 16;
+
 /// The parts of a Lua state that running a script needs.
 pub(crate) struct Sandbox {
     pub(crate) lua: Lua,
@@ -92,6 +95,11 @@ impl Sandbox {
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
         Ok(Sandbox { lua, meter, globals, run, library_globals, views, _names: names })
+    }
+
+    /// Whether the state can still make the handles that any script needs.
+    pub(crate) fn is_usable(&self) -> bool {
+        (0..SPARE_HANDLES).map(|_| self.lua.create_table()).collect::<mlua::Result<Vec<_>>>().is_ok()
     }
 
     /// Empties what scripts see in place of the real tables: nothing of a script may reach the next one.

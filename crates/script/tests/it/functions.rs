@@ -103,3 +103,26 @@ fn a_kept_function_of_redis_calls_by_the_rules_of_the_present_run() {
     assert!(refused.starts_with("-ERR Write commands are not allowed"), "{refused}");
     assert_eq!(bench.store.calls, 2);
 }
+
+/// Each cached script and function held an mlua handle, of which Lua 5.1 has 8,000. From then on every script
+/// failed with "out of Lua stack"; shortly before, those that passed many arguments to a command did.
+#[test]
+fn cached_scripts_and_functions_do_not_use_up_the_interpreter() {
+    let mut bench = Bench::new();
+    for number in 0..9000 {
+        assert_eq!(bench.show(&format!("return {number}")), number.to_string());
+    }
+    for (libraries, functions) in [(9000, 1), (2, 9000)] {
+        for number in 0..libraries {
+            let text = format!(
+                "#!lua name=l{number}\nfor i = 1, {functions} do redis.register_function('f' .. i, function() return i end) end"
+            );
+            assert_eq!(call(&mut bench, &text, &format!("f{functions}"), &CALL), functions.to_string());
+        }
+    }
+    let many_arguments =
+        "local t = {} for i = 1, 7000 do t[i] = 'k' .. i end return redis.call('exists', unpack(t))";
+    assert_eq!(bench.show(many_arguments), "0");
+    let endless = "#!lua name=l\nfor i = 1, 1e9 do redis.register_function('f' .. i, function() end) end";
+    assert!(load(&mut bench, endless).contains("a library can register at most 10000 functions"));
+}
