@@ -2,8 +2,8 @@
 
 use crate::serve::{has_terminal, on_signal};
 use crate::settings::{Settings, Sources, TABLE};
-use kvorum_node::Node;
 use kvorum_node::certificates::{Certificates, Checked};
+use kvorum_node::{Node, Text};
 use kvorum_server::{ClientTls, LiveSettings, ServerSettings, ShutdownHandle, TlsSettings};
 use signal_hook::consts::SIGHUP;
 use std::convert::Infallible;
@@ -70,6 +70,9 @@ pub(crate) fn settings(
                 later.push(setting.name);
             }
         }
+        if read.requirepass != new.requirepass {
+            warn_about_password(&node, &new);
+        }
         if read.durability != new.durability {
             node.set_durability(new.durability);
         }
@@ -82,6 +85,19 @@ pub(crate) fn settings(
         }
         read = new;
     })
+}
+
+/// Warns if a changed `requirepass` does not protect the node.
+fn warn_about_password(node: &Node, new: &Settings) {
+    if node.users().rows.contains_key(&Text::of(b"default")) {
+        tracing::warn!(
+            event = "password_ignored",
+            "`requirepass` has no effect, because the user `default` is stored. To change its password, run \
+             CONFIG SET requirepass SECRET"
+        );
+    } else if new.requirepass.is_none() {
+        tracing::warn!(event = "password_off", "clients need no password: `requirepass` is no longer set");
+    }
 }
 
 /// Whether clients are shown the certificate in these files from now on: they may have other names, and are read together.

@@ -81,6 +81,37 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     assert!(!output.status.success() && text.contains("users.acl:2"), "{text}");
 }
 
+/// A file without the user `default` stored that user with `nopass`, which overrode `requirepass`.
+#[test]
+fn a_users_file_never_switches_off_a_password_silently() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.acl");
+    let flags = ["--users-file", file.to_str().unwrap(), "--requirepass", "secret"];
+    let needs = |node: &Node, password: &str| {
+        let mut client = node.connect();
+        assert!(error(&mut client, "GET k").starts_with("NOAUTH"));
+        ok(&mut client, &format!("AUTH {password}"));
+        client
+    };
+    for (name, text) in [("empty", ""), ("others", "user app on >p +get ~*\n")] {
+        let data = folder.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        let node = Node::start(&data, &flags);
+        ok(&mut needs(&node, "secret"), "ACL LOAD");
+        ok(&mut needs(&node, "secret"), "ACL SETUSER default resetpass >stored");
+        ok(&mut needs(&node, "stored"), "ACL LOAD");
+        node.kill();
+        needs(&Node::start(&data, &flags), "stored");
+    }
+    // An explicit `nopass` counts, as does one that an earlier build stored, but every start warns about it.
+    std::fs::write(&file, "user default on nopass ~* +@all\n").unwrap();
+    for _ in 0..2 {
+        let (node, mut log) = Node::start_that_logs(&folder.path().join("open"), &flags);
+        log.wait_for(&["WARN", "clients need no password"]);
+        node.kill();
+    }
+}
+
 /// All files below a folder.
 fn files(folder: &Path, found: &mut Vec<u8>) {
     for entry in std::fs::read_dir(folder).expect("a folder") {

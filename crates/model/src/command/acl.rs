@@ -61,7 +61,7 @@ const ACL: &[CommandSpec] = &[
         .docs("6.0.0", "Lists the users with their rules, as in an ACL file."),
     session("acl|load", 2, SessionCommand::AclLoad)
         .costs("O(N). Where N is the number of configured users.")
-        .differs("Reads `users_file` of this node, and changes the users of all.")
+        .differs("Reads `users_file` of this node, and changes the users of all. A file without `default` leaves that user unchanged.")
         .docs("6.0.0", "Replaces all users by those of the ACL file."),
     session("acl|log", -2, SessionCommand::AclLog)
         .arguments(&[Argument::one_of(

@@ -1,7 +1,7 @@
 //! ACL files: a line `user NAME RULE …` for each user, as Redis reads and writes them.
 
 use super::table::UserTable;
-use super::user::{DEFAULT, User, is_name, merged, words};
+use super::user::{User, is_name, merged, words};
 use crate::settings::ServerSettings;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -45,9 +45,6 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
         }
     }
     if errors.is_empty() {
-        // Redis gives a file without this user the one that it starts with.
-        let default = || User::with_all_rights(None).text();
-        users.entry(Bytes::from_static(DEFAULT)).or_insert_with(default);
         return Ok(users);
     }
     errors.push(
@@ -86,8 +83,7 @@ mod tests {
     fn a_file_is_taken_as_a_whole_or_not_at_all() {
         let text = b"user a on >x ~a:* +get (+set ~b)\n\n  user b off\r\n";
         let users = parse(text, "f").unwrap();
-        assert_eq!(users.len(), 3);
-        assert_eq!(users[DEFAULT], b"on nopass ~* &* +@all");
+        assert_eq!(users.len(), 2);
         assert_eq!(users[&b"b"[..]], b"off resetchannels -@all");
         let error =
             parse(b"user a +nope\nuser a on\nuser a\nusers b\nuser\nuser c (+get\n", "f").unwrap_err();

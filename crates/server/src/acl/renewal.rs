@@ -3,6 +3,7 @@
 use super::{DEFAULT, UserTable, file};
 use crate::clients::Client;
 use crate::shared::Shared;
+use bytes::Bytes;
 use kvorum_model::ErrorReply;
 use kvorum_node::{Text, Topic, UsersChange};
 use std::collections::{BTreeMap, HashMap};
@@ -44,15 +45,23 @@ pub(crate) async fn change<T>(
 /// Compiles the newest users, if there are newer ones. Connections of deleted users are closed, and those with a subscription that is not allowed
 /// any more.
 pub(crate) fn renew(shared: &Shared) {
-    let table = {
+    let (before, table) = {
         let mut present = shared.acl.table.write();
         let users = shared.node.users();
         if users.version == present.version {
             return;
         }
-        *present = Arc::new(UserTable::of(&users));
-        Arc::clone(&present)
+        let table = Arc::new(UserTable::of(&users));
+        (std::mem::replace(&mut *present, Arc::clone(&table)), table)
     };
+    let settings = shared.settings();
+    if table.is_open(&settings) && !before.is_open(&settings) {
+        tracing::warn!(
+            event = "password_off",
+            "clients need no password: the stored user `default` has the rule `nopass`, and stored users take \
+             precedence over `requirepass`. To require one, run CONFIG SET requirepass SECRET"
+        );
+    }
     shared.renew_sessions();
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<super::Rights>)> = HashMap::new();
     for client in shared.clients.list() {
@@ -142,11 +151,11 @@ async fn begin(shared: &Shared) -> Result<(), String> {
     let differs = match file::read(file) {
         Ok(users) => {
             let table = shared.acl.table();
-            let known = table.names().into_iter().filter_map(|name| {
+            let known = replaced(&table, &users).filter_map(|name| {
                 let rules = table.user(&settings, &name)?.text();
                 Some((name, rules))
             });
-            !known.eq(users)
+            known.collect::<BTreeMap<_, _>>() != users
         }
         Err(_) => true,
     };
@@ -159,13 +168,19 @@ async fn begin(shared: &Shared) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces all users by those of a file.
+/// The names of the users that a file replaces or deletes. A file without `default` leaves that user as it is:
+/// resetting it, as Redis does, would switch off its password.
+fn replaced(table: &UserTable, file: &BTreeMap<Bytes, Vec<u8>>) -> impl Iterator<Item = Bytes> {
+    table.names().into_iter().filter(|name| name != DEFAULT || file.contains_key(name))
+}
+
+/// Replaces the users with those of a file.
 pub(crate) async fn load(shared: &Shared, file: &Path) -> Result<(), String> {
     let path = file.to_owned();
     let read = tokio::task::spawn_blocking(move || file::read(&path)).await;
     let users = read.map_err(|error| error.to_string())??;
     let replace = |table: &UserTable| {
-        let gone = table.names().into_iter().filter(|name| !users.contains_key(name));
+        let gone = replaced(table, &users).filter(|name| !users.contains_key(name));
         let mut rows: Rows = gone.map(|name| (Text(name), None)).collect();
         rows.extend(users.iter().map(|(name, rules)| (Text(name.clone()), Some(Text::of(rules)))));
         Ok((rows, ()))
