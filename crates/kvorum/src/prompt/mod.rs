@@ -95,7 +95,7 @@ impl Prompt {
                     return false;
                 }
             }
-            match self.line(&line) {
+            match self.input(&line) {
                 Outcome::Done => {}
                 Outcome::Failed => is_fine = false,
                 Outcome::Quit => return is_fine,
@@ -112,10 +112,7 @@ impl Prompt {
         loop {
             match self.type_line() {
                 Ok(Typed::Line(line)) => {
-                    if let Some(editor) = &mut self.editor {
-                        editor.remember(&line);
-                    }
-                    if self.line(line.as_bytes()) == Outcome::Quit {
+                    if self.input(line.as_bytes()) == Outcome::Quit {
                         return ExitCode::SUCCESS;
                     }
                 }
@@ -150,6 +147,22 @@ impl Prompt {
     fn ask_docs(&mut self) -> Rc<Docs> {
         let reply = self.session.call(&[b"COMMAND".to_vec(), b"DOCS".to_vec()]);
         reply.map(|reply| Rc::new(Docs::of(reply))).unwrap_or_default()
+    }
+
+    /// Executes each line of the input as a command of its own: pasted text arrives in one piece.
+    fn input(&mut self, input: &[u8]) -> Outcome {
+        let mut outcome = Outcome::Done;
+        for line in words::commands(input) {
+            if let Some(editor) = &mut self.editor {
+                editor.remember(&String::from_utf8_lossy(line));
+            }
+            match self.line(line) {
+                Outcome::Done => {}
+                Outcome::Failed => outcome = Outcome::Failed,
+                Outcome::Quit => return Outcome::Quit,
+            }
+        }
+        outcome
     }
 
     /// Executes a line; a number in front repeats the command.

@@ -29,6 +29,23 @@ pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
+/// Splits input into its commands: one for each line, except that a line break within quotes is part of a word.
+/// A quote that is never closed takes all that follows it, so that none of that is executed.
+pub(crate) fn commands(input: &[u8]) -> Vec<&[u8]> {
+    let (mut commands, mut start, mut rest) = (Vec::new(), input, input);
+    while let [byte, after @ ..] = rest {
+        if matches!(byte, b'\n' | b'\r') {
+            commands.push(&start[..start.len() - rest.len()]);
+            start = after;
+        }
+        let is_quote = matches!(byte, b'"' | b'\'');
+        rest = if is_quote { quoted(*byte, after, &mut Vec::new()).unwrap_or_default() } else { after };
+    }
+    commands.push(start);
+    commands.retain(|command| !command.trim_ascii().is_empty());
+    commands
+}
+
 /// Adds what stands up to the closing quote to a word; answers what follows.
 fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
     loop {
@@ -100,6 +117,20 @@ mod tests {
             assert_eq!(words(bad), None, "{bad}");
         }
         assert_eq!(words(" "), Some(vec![]));
+    }
+
+    #[test]
+    fn a_line_break_outside_quotes_ends_a_command() {
+        let cases: [(&str, &[&str]); 4] = [
+            ("DEL a\nGET b\r\n\n GET c\rGET d", &["DEL a", "GET b", " GET c", "GET d"]),
+            ("EVAL \"a\n\\\"b\" 0\nSET k 'x\ny'\n", &["EVAL \"a\n\\\"b\" 0", "SET k 'x\ny'"]),
+            ("GET a\nSET k \"open\nDEL b", &["GET a", "SET k \"open\nDEL b"]),
+            (" \n", &[]),
+        ];
+        for (input, expected) in cases {
+            let expected: Vec<_> = expected.iter().map(|command| command.as_bytes()).collect();
+            assert_eq!(commands(input.as_bytes()), expected, "{input:?}");
+        }
     }
 
     #[test]

@@ -134,6 +134,24 @@ fn a_session_at_a_terminal() {
     assert!(terminal.child.wait().unwrap().success());
 }
 
+/// Pasted lines were sent as one command: `DEL tmp GET keep` deleted `keep`.
+#[test]
+fn each_pasted_line_is_a_command_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &[]);
+    let mut client = node.connect();
+    assert_eq!(client.call(&["MSET", "tmp", "1", "keep", "still here"]), Reply::ok());
+    let mut terminal = Terminal::open(node.resp, folder.path());
+    terminal.wait_for("> ");
+    terminal.press("\u{1b}[200~DEL tmp\nAUTH hunter2\nGET keep\u{1b}[201~\r");
+    terminal.wait_for("(integer) 1");
+    terminal.wait_for("\"still here\"");
+    let history = std::fs::read_to_string(folder.path().join("kvorum/cli_history")).unwrap();
+    assert!(history.contains("GET keep") && !history.contains("hunter2"), "{history}");
+    let piped = piped(node.resp, folder.path(), &[], "DEL tmp\rGET keep\r");
+    assert_eq!(piped, ("0\nstill here\n".to_owned(), Some(0)));
+}
+
 #[test]
 fn lines_are_completed_explained_and_kept_without_passwords() {
     let folder = tempfile::tempdir().unwrap();
