@@ -166,9 +166,45 @@ async function editing(browser, [node, other]) {
   await page.context().close();
 }
 
+/** `SELECT` and `MULTI` were answered with OK and forgotten, so the commands after them changed the wrong keys. */
+async function prompt(browser, [node]) {
+  const page = await tab(browser);
+  const send = async (line) => {
+    const count = await page.locator(".entry").count();
+    await page.fill("input[name=line]", line);
+    await page.press("input[name=line]", "Enter");
+    return (await page.locator(".entry").nth(count).locator("> :not(.line)").innerText()).trim();
+  };
+  await check("the prompt honours SELECT and MULTI, and refuses other connection state", async () => {
+    node.cli("NAMESPACE", "CREATE", "orders");
+    node.cli("SET", "kept", "1");
+    await show(page, `${node.console}#prompt`, "input[name=line]");
+    await page.click("header button.lock");
+    await page.waitForSelector("header.unlocked");
+    for (const [line, reply] of [
+      ["MULTI", /^OK$/], ["DEL kept", /^QUEUED$/], ["DISCARD", /^OK$/], ["EXEC", /without MULTI/],
+      ["multi", /^OK$/], ["DEL kept", /^QUEUED$/], ["GET", /^QUEUED$/], ["EXEC", /EXECABORT.*wrong number/],
+      ["SELECT typo", /typo/], ["SELECT orders", /^OK$/], ["SET where here", /^OK$/],
+      ["MULTI", /^OK$/], ["APPEND where !", /^QUEUED$/], ["EXEC", /5$/],
+      ["CLIENT REQUESTID a", /use kvorum cli/], ["AUTH x", /use kvorum cli/], ["WATCH where", /use kvorum cli/],
+    ]) assert.match(await send(line), reply, line);
+    assert.deepEqual([node.cli("EXISTS", "kept"), node.cli("EXISTS", "where")], ["1", "0"]);
+    assert.match(await send("GET where"), /here!/);
+  });
+  await check("the prompt does not join pasted lines", async () => {
+    await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+    await page.evaluate(() => navigator.clipboard.writeText("DEL tmp\nGET where"));
+    await page.press("input[name=line]", "Control+V");
+    await page.waitForSelector("text=paste one line at a time");
+    assert.equal(await page.inputValue("input[name=line]"), "");
+  });
+  await page.screenshot({ path: join(folder, "prompt-session.png"), fullPage: true });
+  await page.context().close();
+}
+
 async function faults(browser, nodes) {
   const page = await tab(browser);
-  await check("a node that is killed is missed within 3 s, and is back after its start", async () => {
+  await check("a node that is killed is reported, and is back after its start", async () => {
     await show(page, `${nodes[0].console}#overview`, "text=3 nodes");
     await nodes[2].kill();
     const begun = Date.now();
@@ -302,11 +338,13 @@ function fill(node) {
   node.cli("HSET", "cart", "apples", "3", "pears", "1");
 }
 
-const isWanted = (group) => groups.length === 0 || groups.includes(group);
+/** These only measure, and run only when they are named. */
+const BENCHMARKS = ["cost", "load"];
+const isWanted = (group) => groups.includes(group) || (groups.length === 0 && !BENCHMARKS.includes(group));
 
 /** What needs a cluster. */
-const TOGETHER = { cost, looks, strangers, editing, faults };
-const ALONE = { login, many };
+const TOGETHER = { cost, looks, strangers, editing, prompt, faults };
+const ALONE = { login, many, load };
 
 let browser;
 try {

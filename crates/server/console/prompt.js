@@ -1,17 +1,18 @@
 // A prompt for any command, with completion and its syntax.
-import { get, run, textOf } from "./api.js";
+import { get, textOf } from "./api.js";
 import { raw, wrapped } from "./bytes.js";
+import { abortTransaction, call, connection } from "./connection.js";
 import { useLive } from "./live.js";
 import { Confirmation, focused } from "./parts.js";
 import { Reply } from "./reply.js";
-import { word } from "./route.js";
+import { current, word } from "./route.js";
 import { session } from "./session.js";
 import { Text } from "./text.js";
 import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {import("./route.js").Params} Params */
-/** @typedef {{ name: string, summary: string, syntax: string, readonly: boolean }} Command */
+/** @typedef {{ name: string, summary: string, syntax: string, readonly: boolean, changes_connection: boolean }} Command */
 /** @typedef {{ id: number, namespace: string, line: string, reply: unknown, trouble: string }} Entry */
 
 const ENTRIES_MAX = 200;
@@ -30,6 +31,9 @@ let entries = [];
 /** @type {string[]} */
 const lines = [];
 let last = 0;
+let running = Promise.resolve();
+
+const currentNamespace = () => connection.get().transaction?.namespace ?? word(current().params, "ns", "0");
 
 const ESCAPED = new Map([["n", "\n"], ["r", "\r"], ["t", "\t"], ["b", "\b"], ["a", "\x07"]]);
 
@@ -81,31 +85,41 @@ function Hint({ commands, line }) {
   return html`<p class="hint" id="hint">${command ? html`<code>${command.syntax}</code> ${command.summary}` : html`<span class="dim">${names.slice(0, NAMED_MAX).join("  ")}${more}</span>`}</p>`;
 }
 
-/** @param {string} namespace @param {string} line @param {Command | undefined} command @returns {Promise<Entry>} */
-async function execute(namespace, line, command) {
+/** @param {string} namespace @param {string} line @param {Command[]} commands @returns {Promise<Entry>} */
+async function execute(namespace, line, commands) {
   last += 1;
   const entry = { id: last, namespace, line, reply: /** @type {unknown} */ (undefined), trouble: "" };
   const all = words(line);
-  if (all === null) return { ...entry, trouble: "A quote is not closed, or something follows it without a space." };
+  if (all === null) {
+    abortTransaction();
+    return { ...entry, trouble: "A quote is not closed, or something follows it without a space." };
+  }
+  const { isUnlocked } = session.get();
+  // Quotes are removed first, so that `"MULTI"` is recognised too.
+  const name = all.slice(0, 2).map((part) => (typeof part === "string" ? part : "?")).join(" ");
+  let command;
   try {
-    const mayWrite = session.get().isUnlocked && command?.readonly !== true;
-    const [reply] = await run(namespace, [all], mayWrite ? "write" : "read");
-    return { ...entry, reply };
+    command = commandOf(commands.length > 0 ? commands : await loadCommands(), name);
+    return { ...entry, reply: await call(namespace, all, command, isUnlocked) };
   } catch (error) {
-    const isLocked = !session.get().isUnlocked && command?.readonly === false;
-    return { ...entry, trouble: isLocked ? `The console is locked: unlock it to send ${command.name}.` : textOf(error) };
+    const isLocked = !isUnlocked && command?.readonly === false && command.name !== "SELECT";
+    return { ...entry, trouble: isLocked ? `The console is locked: unlock it to send ${command?.name}.` : textOf(error) };
   }
 }
 
+/** @returns {Promise<Command[]>} */
+const loadCommands = async () => (await get("v1/commands")).commands;
+
 /** @param {{ params: Params }} props */
 export function Prompt({ params }) {
-  const namespace = word(params, "ns", "0");
+  const { transaction } = connection.use();
+  const namespace = transaction?.namespace ?? word(params, "ns", "0");
   const [line, type] = useState(word(params, "line"));
   const [shown, show] = useState(entries);
   const [asked, ask] = useState("");
   const place = useRef(lines.length);
   const end = useRef(/** @type {HTMLElement | null} */ (null));
-  const { data } = useLive(/** @returns {Promise<Command[]>} */ async () => (await get("v1/commands")).commands, 0, []);
+  const { data } = useLive(loadCommands, 0, []);
   const commands = data ?? [];
   useEffect(() => end.current?.scrollIntoView({ block: "nearest" }), [shown]);
   const send = async () => {
@@ -114,8 +128,22 @@ export function Prompt({ params }) {
     lines.push(line);
     place.current = lines.length;
     type("");
-    entries = [...entries, await execute(namespace, line, commandOf(commands, line))].slice(-ENTRIES_MAX);
+    // One line at a time, as on a connection: a SELECT decides where the next line goes.
+    running = running.then(async () => add(await execute(currentNamespace(), line, commands)));
+    await running;
+  };
+  /** @param {Entry} entry */
+  const add = (entry) => {
+    entries = [...entries, entry].slice(-ENTRIES_MAX);
     show(entries);
+  };
+  /** The browser would join pasted lines into one command. @param {ClipboardEvent} event */
+  const paste = (event) => {
+    const text = event.clipboardData?.getData("text") ?? "";
+    if (!/[\r\n]/.test(text.trim())) return;
+    event.preventDefault();
+    last += 1;
+    add({ id: last, namespace, line: text, reply: undefined, trouble: "Nothing was sent: paste one line at a time." });
   };
   /** @param {Event} event */
   const submit = (event) => {
@@ -142,8 +170,8 @@ export function Prompt({ params }) {
           ${entry.trouble ? html`<p class="bad">${entry.trouble}</p>` : html`<${Reply} of=${entry.reply} />`}</div>`,
       )}<span ref=${end}></span></div>
       <form onSubmit=${submit}>
-        <label><span>${namespace}></span> <input name="line" aria-label=${`Command for namespace ${namespace}`} aria-describedby="hint" autocomplete="off" autocapitalize="off" spellcheck=${false} ref=${focused}
-          value=${line} onInput=${(/** @type {any} */ event) => type(event.target.value)} onKeyDown=${press} /></label>
+        <label><span>${namespace}${transaction && " (MULTI)"}></span> <input name="line" aria-label=${`Command for namespace ${namespace}`} aria-describedby="hint" autocomplete="off" autocapitalize="off" spellcheck=${false} ref=${focused}
+          value=${line} onInput=${(/** @type {any} */ event) => type(event.target.value)} onKeyDown=${press} onPaste=${paste} /></label>
         <button type="submit">Send</button>
       </form>
       <${Hint} commands=${commands} line=${line} />

@@ -2,9 +2,10 @@
 
 use super::answer::Answer;
 use super::body::Body;
+use crate::session::changes_connection;
 use hyper::header::{ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH};
 use hyper::{Response, StatusCode};
-use kvorum_model::{Argument, CommandSpec, Flags, table};
+use kvorum_model::{Argument, CommandSpec, Flags, Run, table};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,6 +28,7 @@ fn row(spec: &CommandSpec) -> Value {
         "syntax": words.collect::<Vec<_>>().join(" "),
         "group": spec.group.name(),
         "readonly": spec.flags.has(Flags::READONLY),
+        "changes_connection": matches!(spec.run, Run::Session(command) if changes_connection(command)),
     })
 }
 

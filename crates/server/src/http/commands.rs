@@ -41,6 +41,7 @@ pub(super) async fn commands(
     let parsed = collect_json(shared, headers, body).await?;
     let commands = parse(&parsed).map_err(|what| Answer::text(StatusCode::BAD_REQUEST, what))?;
     permit(caller, namespace, &commands)?;
+    refuse_open_transaction(&commands)?;
     let rights = Arc::clone(&caller.rights);
     let mut session = Session::of_request(shared, reservation.account(), namespace, rights);
     session.node.consistency = consistency;
@@ -72,6 +73,26 @@ fn permit(caller: &Caller<'_>, namespace: NamespaceId, commands: &[Vec<Vec<u8>>]
         }
     }
     Ok(())
+}
+
+/// Refuses a request that ends within a transaction. Its session ends with it, so the queued commands would be
+/// acknowledged and forgotten, and those of the next request executed at once.
+fn refuse_open_transaction(commands: &[Vec<Vec<u8>>]) -> Result<(), Answer> {
+    let opens = |words: &Vec<Vec<u8>>| {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        match resolve(Args::new(&words)).ok()?.run {
+            Run::Session(SessionCommand::Multi) => Some(true),
+            Run::Session(SessionCommand::Exec | SessionCommand::Discard | SessionCommand::Reset) => {
+                Some(false)
+            }
+            _ => None,
+        }
+    };
+    if commands.iter().rev().find_map(opens) != Some(true) {
+        return Ok(());
+    }
+    let text = "MULTI needs EXEC or DISCARD in the same request; no command was executed";
+    Err(Answer::text(StatusCode::BAD_REQUEST, text))
 }
 
 /// The state of the execution.

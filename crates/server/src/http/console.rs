@@ -42,6 +42,7 @@ static FILES: &[File] = files! {
     "api.js"
     "bytes.js"
     "chart.js"
+    "connection.js"
     "data.js"
     "edit.js"
     "elements.js"

@@ -44,3 +44,21 @@ pub(crate) fn needs_connection(command: SessionCommand) -> bool {
         matches!(command, C::Monitor | C::ClientReply | C::ClientTracking | C::ClientCaching);
     is_about_replies || is_subscribing(command) || waits_for_replicas(command)
 }
+
+/// Whether a command changes its connection for the commands that follow.
+pub(crate) fn changes_connection(command: SessionCommand) -> bool {
+    use SessionCommand as C;
+    let is_transaction = matches!(command, C::Multi | C::Exec | C::Discard | C::Watch | C::Unwatch);
+    let is_login = matches!(command, C::Auth | C::Hello | C::Reset | C::Quit);
+    let is_routing = matches!(command, C::Select | C::Consistency | C::ReadOnly | C::ReadWrite);
+    let is_client_option = matches!(
+        command,
+        C::ClientSetName
+            | C::ClientSetInfo
+            | C::ClientRequestId
+            | C::ClientTrace
+            | C::ClientNoEvict
+            | C::ClientNoTouch
+    );
+    is_transaction || is_login || is_routing || is_client_option
+}

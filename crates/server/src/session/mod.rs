@@ -31,7 +31,7 @@ mod waiting;
 pub(crate) use admission::Admitted;
 pub(crate) use client::{REQUEST_ID_BYTES_MAX, request_id};
 pub(crate) use config::sets_slowly;
-pub(crate) use kinds::{is_waiting, needs_connection, waits_for_replicas};
+pub(crate) use kinds::{changes_connection, is_waiting, needs_connection, waits_for_replicas};
 pub(crate) use pubsub::{Confirmation, is_subscribe, is_subscribing};
 pub(crate) use queue::Queue;
 pub(crate) use state::Session;

@@ -239,6 +239,26 @@ fn slow_commands_and_clients_are_listed_and_clients_disconnected() {
     assert!(set["syntax"].as_str().unwrap().starts_with("SET key value [") && set["readonly"] == false);
 }
 
+/// Such a request was answered with OK and QUEUED, and its commands were forgotten.
+#[test]
+fn a_request_that_ends_within_a_transaction_is_refused_whole() {
+    let server = start_with(|_| {});
+    let post = |commands: &str| {
+        let json = "Content-Type: application/json\r\n";
+        let (status, _, text) = ask(&server, "POST /v1/ns/0/commands", json, commands.as_bytes());
+        (status, String::from_utf8_lossy(&text).trim().to_owned())
+    };
+    for open in [
+        r#"[["SET","a","1"],["MULTI"],["SET","b","1"]]"#,
+        r#"[["MULTI"],["SET","a","1"],["EXEC"],["multi"]]"#,
+    ] {
+        let (status, text) = post(open);
+        assert!(status == 400 && text.contains("MULTI needs EXEC or DISCARD"), "{status} {text}");
+    }
+    let closed = r#"[["MULTI"],["SET","a","1"],["DISCARD"],["MULTI"],["EXISTS","a","b"],["EXEC"]]"#;
+    assert_eq!(post(closed), (200, r#"{"replies":["OK","QUEUED","OK","OK","QUEUED",[0]]}"#.to_owned()));
+}
+
 #[test]
 fn a_stored_page_is_not_shown_as_one() {
     let server = start_with(|_| {});
