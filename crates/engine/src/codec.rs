@@ -3,6 +3,13 @@
 
 #![warn(clippy::indexing_slicing)]
 
+/// Whether all bytes are zero. Recovery asks this of megabytes of reserved space, and a comparison of slices is
+/// many times faster than a loop that stops at the first other byte.
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
+}
+
 /// A position in bytes that came from disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {

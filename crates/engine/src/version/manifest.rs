@@ -14,6 +14,7 @@
 
 use super::edit::{self, Change};
 use crate::codec::Reader;
+use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::mutations::{Mutation, is_mutated};
@@ -230,7 +231,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     let mut changes = Vec::new();
     let (mut at, mut serial) = (HEAD_BYTES, 1);
     // Behind the last edit is reserved space.
-    while bytes.iter().skip(at).any(|&byte| byte != 0) {
+    while !is_zero(bytes.get(at..).unwrap_or_default()) {
         let Some((frame_at, body)) = next_edit(path, number, bytes, at, serial)? else {
             tracing::warn!(path = %path.display(), offset = at, "the manifest's last edit was torn by a crash; nothing rests on it");
             break;

@@ -2,6 +2,7 @@
 
 use super::format::{self, ALIGNMENT, GROUP_HEADER_BYTES, GroupHeader, HEADER_BYTES, group_checksum};
 use super::segments::{Segment, read_some};
+use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::types::Sequence;
@@ -135,8 +136,8 @@ impl SegmentReader {
         let (mut piece_at, mut end) = (at, at);
         while piece_at < self.segment.file_bytes {
             let piece = self.bytes(piece_at, WINDOW_BYTES)?;
-            let (read, used) = (piece.len() as u64, piece.iter().rposition(|&byte| byte != 0));
-            if let Some(last) = used {
+            let (read, used) = (piece.len() as u64, !is_zero(piece));
+            if used && let Some(last) = piece.iter().rposition(|&byte| byte != 0) {
                 end = piece_at + last as u64 + 1;
             }
             if read == 0 {
@@ -186,7 +187,7 @@ impl SegmentReader {
         while offset + (GROUP_HEADER_BYTES as u64) <= end {
             if offset.is_multiple_of(ZERO_PIECE_BYTES) {
                 let piece = self.bytes(offset, ZERO_PIECE_BYTES as usize)?;
-                if piece.iter().all(|&byte| byte == 0) {
+                if is_zero(piece) {
                     // A group's length is in its first bytes and is not zero.
                     offset += ZERO_PIECE_BYTES;
                     continue;

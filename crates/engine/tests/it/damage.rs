@@ -101,7 +101,7 @@ pub(crate) fn read_all(fs: &SimFs) -> Result<Vec<String>> {
 pub(crate) fn places(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let used = |at: usize| {
         let near = &bytes[at.saturating_sub(40)..(at + 40).min(bytes.len())];
-        near.iter().any(|&byte| byte != 0)
+        ![0; 80].starts_with(near)
     };
     (0..bytes.len()).filter(move |&at| used(at) || at % 509 == 0).map(|at| at as u64)
 }
