@@ -1,4 +1,4 @@
-//! `kvorum-sim`: one seed, or as many as fit into a time.
+//! `kvorum-sim`: runs one seed, or a range of them.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -21,15 +21,15 @@ struct Arguments {
     /// Run this seed and print what came of it.
     #[arg(long, conflicts_with = "swarm")]
     seed: Option<u64>,
-    /// Run seeds for so many seconds.
+    /// Stop the search after this many seconds [default: 10, or no limit with --upto].
     #[arg(long, value_name = "SECONDS")]
     swarm: Option<u64>,
-    /// The first seed of a swarm.
+    /// The first seed of the search.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// The last seed of a swarm, which ends there if it still has time.
-    #[arg(long, default_value_t = u64::MAX)]
-    upto: u64,
+    /// The last seed of the search.
+    #[arg(long, conflicts_with = "seed")]
+    upto: Option<u64>,
     /// Run the shard's members of `kvorum-node` over the real engine, instead of the replication core alone.
     #[arg(long)]
     cluster: bool,
@@ -111,9 +111,10 @@ fn main() -> ExitCode {
     if let Some(Command::Torture(torture)) = arguments.command {
         return torture_nodes(torture);
     }
-    match (arguments.seed, arguments.swarm) {
-        (Some(seed), _) => one(seed, &arguments),
-        (None, seconds) => swarm(Duration::from_secs(seconds.unwrap_or(10)), &arguments),
+    let default_seconds = if arguments.upto.is_some() { u64::MAX } else { 10 };
+    match arguments.seed {
+        Some(seed) => one(seed, &arguments),
+        None => swarm(Duration::from_secs(arguments.swarm.unwrap_or(default_seconds)), &arguments),
     }
 }
 
@@ -204,7 +205,7 @@ fn swarm(limit: Duration, arguments: &Arguments) -> ExitCode {
     let begun = std::time::Instant::now();
     let (mut runs, mut commits, mut operations, mut told) = (0_u64, 0, 0, 0);
     let mut seed = arguments.from;
-    while seed <= arguments.upto && begun.elapsed() < limit {
+    while arguments.upto.is_none_or(|upto| seed <= upto) && begun.elapsed() < limit {
         let outcome = arguments.run(seed, false);
         runs += 1;
         commits += outcome.commits;

@@ -182,6 +182,8 @@ pub struct Plan {
     pub skew: bool,
     /// Whether history is collected while it runs.
     pub collect: bool,
+    /// Whether values are stored like large collections, with purge markers. Only for whole members.
+    pub purges: bool,
     /// Small windows and retentions, so that their ends are met.
     pub tight: bool,
     /// When faults stop and everything must converge (microseconds).
@@ -223,6 +225,7 @@ impl Plan {
             late: 0.03 * dice.range(0, 4) as f64,
             skew: dice.chance(0.5),
             collect: dice.chance(0.5),
+            purges: true,
             tight: dice.chance(0.4),
             heal_at,
             faults: Vec::new(),

@@ -20,6 +20,7 @@ impl Plan {
             late: 0.0,
             skew: false,
             collect: false,
+            purges: true,
             tight: false,
             heal_at,
             faults: Vec::new(),

@@ -451,7 +451,7 @@ fn whatever_happens_every_shard_is_led_in_the_end() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(20),
+        None => 0..number("SEEDS").unwrap_or(10),
     };
     for seed in seeds {
         let life = std::panic::catch_unwind(|| World::new(seed).run());

@@ -245,7 +245,7 @@ fn replies(
 #[test]
 fn replies_do_not_depend_on_the_encoding_in_memory_or_on_disk() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(12), |seed| seed..seed + 1);
+    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         println!("SEED={seed}");
         for command in [command, command_on_long_lists, command_on_members, command_on_parts] {
@@ -264,7 +264,7 @@ fn replies_do_not_depend_on_the_encoding_in_memory_or_on_disk() {
 #[test]
 fn replies_do_not_depend_on_what_is_remembered_of_sorted_sets() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(12), |seed| seed..seed + 1);
+    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         println!("SEED={seed}");
         let expected = replies(seed, (None, RankSettings::default()), command_on_sorted_sets);

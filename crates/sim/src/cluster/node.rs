@@ -25,6 +25,8 @@ pub(super) struct RunningNode {
     pub(super) store: Store,
     rows: HardStates,
     pub(super) member: ShardReplica,
+    /// See `Plan::purges`.
+    pub(super) purges: bool,
     syncing: bool,
     pub(super) side: NodeSide,
     /// When it last looked for what is to be repeated.
@@ -138,8 +140,9 @@ impl World {
         at.boot += 1;
         at.ahead_ms = if at.skewed { self.dice.range(0, GOOD_CLOCKS_MS) } else { 0 };
         let side = self.enter(node);
-        let (requests, syncing) = (BTreeMap::new(), false);
-        let up = RunningNode { store, rows, member, syncing, side, looked: self.now, requests, tokens: 0 };
+        let (requests, syncing, purges) = (BTreeMap::new(), false, self.plan.purges);
+        let up =
+            RunningNode { store, rows, member, purges, syncing, side, looked: self.now, requests, tokens: 0 };
         let at = &mut self.nodes[node];
         at.up = Some(up);
         let (boot, id) = (at.boot, at.store_id);

@@ -31,17 +31,24 @@ pub(super) fn look(up: &RunningNode, key: Key, at: OpId) -> Option<(u64, Value)>
     let Some(found) = get(&name(key))? else { return Some((0, None)) };
     let bytes: Option<[u8; 8]> = found.value.as_ref().try_into().ok();
     let value = bytes.map(u64::from_le_bytes).filter(|_| found.is_value());
-    let is_whole = value.is_none()
+    let is_whole = !up.purges
+        || value.is_none()
         || get(&collection_key(PURGE_KEYS.covered, key, value))?.is_some_and(|element| element.is_value());
     Some((found.version, if is_whole { value } else { Some(LOST_ELEMENT) }))
 }
 
-fn put(writes: &mut WriteSet, key: Key, value: Value) {
+fn put(writes: &mut WriteSet, key: Key, value: Value, purges: bool) {
     let plain = Attributes::default();
-    writes.put(&collection_key(PURGE_KEYS.marker, key, None), &PurgeKeys::value(1, None), plain);
-    let Some(number) = value else { return writes.delete(&name(key), plain) };
-    writes.put(&name(key), &number.to_le_bytes(), plain);
-    writes.put(&collection_key(PURGE_KEYS.covered, key, value), b"", plain);
+    match value {
+        Some(number) => writes.put(&name(key), &number.to_le_bytes(), plain),
+        None => writes.delete(&name(key), plain),
+    }
+    if purges {
+        writes.put(&collection_key(PURGE_KEYS.marker, key, None), &PurgeKeys::value(1, None), plain);
+    }
+    if purges && value.is_some() {
+        writes.put(&collection_key(PURGE_KEYS.covered, key, value), b"", plain);
+    }
 }
 
 impl World {
@@ -180,7 +187,7 @@ impl World {
         if puts.clear {
             writes.clear();
         }
-        puts.puts.into_iter().for_each(|(key, value)| put(&mut writes, key, value));
+        puts.puts.into_iter().for_each(|(key, value)| put(&mut writes, key, value, up.purges));
         self.propose(node, token, request, writes, reads);
     }
 

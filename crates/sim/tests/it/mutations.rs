@@ -14,9 +14,15 @@ const SEEDS_MAX: u64 = 400;
 /// Seeds of whole members that may be tried; `MEMBER_SEEDS=n` tries more.
 const MEMBER_SEEDS_MAX: u64 = 2500;
 
+/// The seeds up to `last`, after `hint`. A hint is the seed that caught a rare bug last time, which saves the
+/// search for it. If the simulation changes, the search finds another one and prints it.
+fn seeds(hint: Option<u64>, last: u64) -> impl Iterator<Item = u64> {
+    hint.into_iter().chain(1..=last)
+}
+
 /// Runs seeds without the rule until one fails; panics if none does.
-fn caught(rule: Rule) {
-    for seed in 1..=SEEDS_MAX {
+fn caught(rule: Rule, hint: Option<u64>) {
+    for seed in seeds(hint, SEEDS_MAX) {
         let plan = Plan::of(seed);
         let mut config = config_of(&plan);
         config.mutations = Mutations::default().without(rule);
@@ -33,9 +39,9 @@ fn caught(rule: Rule) {
 }
 
 /// Runs seeds of whole members, with something wrong in their settings or in their nodes, until one fails; panics if none does.
-fn caught_in_cluster(wrong: &str, plant: impl Fn(&mut ReplicaConfig, &mut DriverRules)) {
+fn caught_in_cluster(wrong: &str, hint: Option<u64>, plant: impl Fn(&mut ReplicaConfig, &mut DriverRules)) {
     let asked = std::env::var("MEMBER_SEEDS").ok().and_then(|text| text.parse().ok());
-    for seed in 1..=asked.unwrap_or(MEMBER_SEEDS_MAX) {
+    for seed in seeds(hint, asked.unwrap_or(MEMBER_SEEDS_MAX)) {
         let plan = cluster::plan_of(seed);
         let (mut config, mut driver_rules) = (cluster::config_of(&plan), DriverRules::default());
         plant(&mut config, &mut driver_rules);
@@ -54,29 +60,30 @@ fn caught_in_cluster(wrong: &str, plant: impl Fn(&mut ReplicaConfig, &mut Driver
 }
 
 macro_rules! member_rules {
-    ($($name:ident: $rule:ident;)*) => {
+    ($($name:ident: $rule:ident $(at $hint:literal)?;)*) => {
         $(#[test]
         fn $name() {
             let wrong = format!("{:?} off", ReplicaRule::$rule);
-            caught_in_cluster(&wrong, |config, _| config.mutations = config.mutations.without(ReplicaRule::$rule));
+            caught_in_cluster(&wrong, None$(.or(Some($hint)))?, |config, _| config.mutations = config.mutations.without(ReplicaRule::$rule));
         })*
     };
 }
 
 macro_rules! driver_rules {
-    ($($name:ident: $rule:ident;)*) => {
+    ($($name:ident: $rule:ident $(at $hint:literal)?;)*) => {
         $(#[test]
         fn $name() {
-            caught_in_cluster(concat!(stringify!($rule), " not done"), |_, driver_rules| driver_rules.$rule = false);
+            let wrong = concat!(stringify!($rule), " not done");
+            caught_in_cluster(wrong, None$(.or(Some($hint)))?, |_, driver_rules| driver_rules.$rule = false);
         })*
     };
 }
 
 macro_rules! rules {
-    ($($name:ident: $rule:ident;)*) => {
+    ($($name:ident: $rule:ident $(at $hint:literal)?;)*) => {
         $(#[test]
         fn $name() {
-            caught(Rule::$rule);
+            caught(Rule::$rule, None$(.or(Some($hint)))?);
         })*
     };
 }
@@ -99,14 +106,14 @@ rules! {
     interrupted_items_adopted: AdoptInterrupted;
     keep_confirmed: KeepConfirmed;
     late_duplicate_after_gc: NotStoredBelowApplied;
-    late_read_round_answer: RoundAfterArrival;
-    leader_counts_itself_when_durable: OwnDurableCounts;
-    piece_of_this_transfer: PieceOfThisTransfer;
-    power_cycle_in_written: CutLogRebuilds;
+    late_read_round_answer: RoundAfterArrival at 80;
+    leader_counts_itself_when_durable: OwnDurableCounts at 250;
+    piece_of_this_transfer: PieceOfThisTransfer at 182;
+    power_cycle_in_written: CutLogRebuilds at 109;
     promise_deposes: PromiseDeposes;
     promise_overtakes_queued_write: PromiseBehindWrites;
     promise_saved_after_answer: PromiseFirst;
-    rebuilding_counts_not: RebuildingCountsNot;
+    rebuilding_counts_not: RebuildingCountsNot at 85;
     retract_at_adoption: RetractAtAdoption;
     shipped_table_contains_pending: TransferCeiling;
     time_falls_between_items: TimeNeverFalls;
@@ -116,7 +123,7 @@ rules! {
 // Of a member over the real engine.
 member_rules! {
     adopted_values: AdoptValues;
-    answer_before_durable: AnswerAfterDurable;
+    answer_before_durable: AnswerAfterDurable at 163;
     deposed_clients_told_early: DeposedClientsWait;
     pending_read_waits_not: PendingUntilCommitted;
     retracted_by_name_only: RetractValues;
@@ -127,7 +134,7 @@ member_rules! {
 // Of the core within it.
 #[test]
 fn members_keep_the_time_of_a_wrong_clock() {
-    caught_in_cluster("TimeFollowsClock off", |config, _| {
+    caught_in_cluster("TimeFollowsClock off", None, |config, _| {
         config.core.mutations = config.core.mutations.without(Rule::TimeFollowsClock);
     });
 }
@@ -136,7 +143,7 @@ fn members_keep_the_time_of_a_wrong_clock() {
 /// the items and piece 1 of the delta, and kept an old value for good. Few seeds meet that.
 #[test]
 fn members_mix_the_pieces_of_two_servings() {
-    let plan = cluster::plan_of(5043);
+    let plan = Plan { purges: false, ..cluster::plan_of(5043) };
     assert_eq!(cluster::run_plan(&plan, false).failure, None);
     let mut config = cluster::config_of(&plan);
     config.core.mutations = config.core.mutations.without(Rule::PieceOfThisServing);
@@ -147,7 +154,7 @@ fn members_mix_the_pieces_of_two_servings() {
 // Of the node around it.
 driver_rules! {
     durable_told_too_early: syncs_before_durable;
-    lost_batch_not_told: reports_lost_batch;
+    lost_batch_not_told: reports_lost_batch at 1801;
     read_answered_unconfirmed: waits_for_reads;
     follower_reads_own_view: reads_named_view;
 }

@@ -5,6 +5,7 @@ use super::rules::{Bounds, Rules};
 use super::search::exhaust;
 
 #[test]
+#[ignore = "a large search: .ci/run has a stage for it"]
 fn three_epochs_one_write_each() {
     exhaust("three epochs", Rules::FULL, Bounds::new(3, 1));
 }
@@ -28,6 +29,7 @@ fn reads_are_linearizable() {
 
 /// Every run ends with the last nominated manager leading, though a member has died for good before.
 #[test]
+#[ignore = "a large search: .ci/run has a stage for it"]
 fn a_nominated_manager_with_a_live_majority_leads() {
     exhaust("liveness", Rules::FULL, Bounds { deaths: 1, items: 1, ..Bounds::new(3, 1) });
 }

@@ -23,6 +23,7 @@ fn basis_remade_in_same_epoch() {
 }
 
 #[test]
+#[ignore = "a large search: .ci/run has a stage for it"]
 fn manager_restart_same_epoch() {
     let rules = Rules { fresh_epoch_after_restart: false, ..Rules::FULL };
     violation(
