@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::mpsc;
 use tempfile::TempDir;
 
@@ -23,12 +23,19 @@ pub(crate) struct Cluster {
     flags: Vec<String>,
 }
 
+/// An address that stays free until its node binds it, and while that node is down. A port that the system has
+/// chosen would not: it may be given to any other socket. So these ports are below the system's range.
+fn unused_address() -> SocketAddr {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Several runs of the tests on one machine start at different ports.
+    let port = || 20_000 + (std::process::id() % 100 * 100 + NEXT.fetch_add(1, SeqCst)) % 10_000;
+    let addresses = std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], port() as u16)));
+    addresses.take(10_000).find(|address| TcpListener::bind(address).is_ok()).expect("a free port")
+}
+
 impl Cluster {
     pub(crate) fn new(nodes: usize) -> Cluster {
-        // Held together, so that no port comes twice; free again when the nodes bind them.
-        let listeners: Vec<TcpListener> =
-            (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-        let peers = listeners.iter().map(|listener| listener.local_addr().expect("its address")).collect();
+        let peers = (0..nodes).map(|_| unused_address()).collect();
         Cluster { dir: TempDir::new().expect("a folder"), peers, flags: Vec::new() }
     }
 

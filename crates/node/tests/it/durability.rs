@@ -7,9 +7,13 @@ use kvorum_node::{Commit, Durability, Error, Node, NodeSettings};
 use std::sync::Arc;
 
 fn node_on(fs: &SimFs) -> Node {
+    node_with(fs, &TestClock::new())
+}
+
+fn node_with(fs: &SimFs, clock: &Arc<TestClock>) -> Node {
     let mut settings = NodeSettings::new("/data");
     settings.memory_bytes = 8 << 20;
-    try_open(&settings, &TestClock::new(), Arc::new(fs.clone())).unwrap()
+    try_open(&settings, clock, Arc::new(fs.clone())).unwrap()
 }
 
 /// Executes without waiting.
@@ -47,7 +51,7 @@ fn no_answer_rests_on_a_write_that_can_be_lost() {
     }
     // What is not read is not waited for.
     let (_, written) = execute(&mut writer, "SET a 3; SET x 1");
-    assert!(execute(&mut reader, "GET unrelated{x}y").1.is_none() || node.durability() == Durability::Synced);
+    assert!(execute(&mut reader, "GET unrelated{x}y").1.is_none());
     written.unwrap().wait().unwrap();
 }
 
@@ -87,8 +91,8 @@ fn a_failed_sync_is_an_unknown_outcome_and_then_a_refusal() {
 
 #[test]
 fn a_full_disk_refuses_writes_and_recovers() {
-    let fs = SimFs::new(1);
-    let node = node_on(&fs);
+    let (fs, clock) = (SimFs::new(1), TestClock::new());
+    let node = node_with(&fs, &clock);
     let mut client = Client::new(&node);
     client.run("SET a 1");
     let used: u64 = fs.files().iter().map(|(_, length)| length).sum();
@@ -110,12 +114,9 @@ fn a_full_disk_refuses_writes_and_recovers() {
     assert_eq!(client.text("GET a"), "1");
     fs.set_capacity(1 << 40);
     client.node.upkeep().unwrap();
-    // The store asks the device again after a moment.
-    for _ in 0..3 {
-        if client.text("SET a 2") == "OK" {
-            break;
-        }
-    }
+    // The store asks the device again once some time has passed.
+    clock.add(1000);
+    assert_eq!(client.text("SET a 2; GET a"), "OK 2");
 }
 
 /// A command that found no place in the batch before it was stored though it had seen a write of that batch, which the full disk refused.

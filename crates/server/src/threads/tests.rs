@@ -1,6 +1,7 @@
 use super::*;
 use crate::endpoint::Endpoint;
 use crate::shared::Shared;
+use crate::time;
 use crate::worker::{self, Arrival};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -90,7 +91,12 @@ fn a_connection_keeps_its_session_on_its_way_to_another_thread_and_back_and_can_
     for (active, moved) in [(1, 1), (2, 0), (1, 1)] {
         shared.threads.set_active(active);
         (0..40).for_each(|_| assert_eq!(call(&mut client, "SET k v"), "+QUEUED"));
-        assert_eq!(guests(), moved);
+        // The task that the connection has left may still be ending on the other thread.
+        let begun = time::now();
+        while guests() != moved {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{} tasks instead of {moved}", guests());
+            std::thread::yield_now();
+        }
     }
     assert_eq!(call(&mut client, "EXEC"), "*120");
     (0..120).for_each(|_| assert_eq!(call(&mut client, ""), "+OK"));
