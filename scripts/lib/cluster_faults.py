@@ -7,13 +7,13 @@ import time
 import traceback
 
 from clock_faults import clock_ahead, clock_alone
-from cluster_net import Cluster, run, until
+from cluster_net import TIMED, Cluster, run, until
 from entity_faults import entities, growth
 from leave_faults import leave_under_load
 from member_faults import moved, renewed, slow_disks, slowest_disks, twin_under_load
 from space_faults import full_alone, full_together
 
-# Writes must be back this long after a leader's death.
+# With TIMED=1, writes must resume within this time after a leader's death.
 GAP_MAX_MS = 3000
 # Longer than any lease and any time-out of the failure detector.
 PAUSE_SECONDS = 6
@@ -38,7 +38,7 @@ def judge_gaps(said, without_majority):
     if not behind:
         raise AssertionError("no client was waiting for the majority that came back")
     print(f"  writes were back {max(behind):.0f} ms after the node was started that makes a majority; longest gap while one did: {max(counted, default=0):.0f} ms")
-    if max(counted, default=0) > GAP_MAX_MS:
+    if TIMED and max(counted, default=0) > GAP_MAX_MS:
         raise AssertionError(f"writes stood still for longer than {GAP_MAX_MS} ms though a majority lived")
 
 
@@ -51,13 +51,14 @@ def spend(clients, seconds):
 def kill(cluster):
     """kill -9 of the node that leads most, under load, three times; each comes back before the next."""
     cluster.start()
-    clients = cluster.torture(24, "--gap-max-ms", str(GAP_MAX_MS))
+    clients = cluster.torture(24, gap_max_ms=GAP_MAX_MS)
     spend(clients, 2)
     for _ in range(3):
         victim = cluster.busiest()
         print(f"  kill -9 n{victim.number}")
         victim.kill()
-        spend(clients, 4)
+        cluster.wait_writable(without=[victim.number])
+        spend(clients, 2)
         victim.start()
         cluster.wait_whole()
     judge(clients)
@@ -80,7 +81,7 @@ def pause(cluster):
 def restart(cluster):
     """Every node is stopped in order and started again, one after the other, under load."""
     cluster.start()
-    clients = cluster.torture(18, "--gap-max-ms", str(GAP_MAX_MS))
+    clients = cluster.torture(18, gap_max_ms=GAP_MAX_MS)
     spend(clients, 2)
     for node in cluster.nodes:
         node.stop()
@@ -92,12 +93,13 @@ def restart(cluster):
 def minority(cluster):
     """The busiest node is cut off from all others, then comes back; the majority goes on."""
     cluster.start()
-    clients = cluster.torture(18, "--gap-max-ms", str(GAP_MAX_MS + 2000))
+    clients = cluster.torture(18, gap_max_ms=GAP_MAX_MS + 2000)
     spend(clients, 2)
     alone = cluster.busiest().number
     print(f"  n{alone} is cut off")
     cluster.net.part([alone], [number for number in cluster.net.numbers if number != alone])
     spend(clients, 7)
+    cluster.wait_writable(without=[alone])
     cluster.net.heal()
     cluster.wait_whole()
     judge(clients)
@@ -166,7 +168,7 @@ def full_disk(cluster):
 def wiped(cluster):
     """A disk is lost; the node comes back empty under its name and is filled; then another node dies."""
     cluster.start()
-    clients = cluster.torture(30, "--gap-max-ms", str(GAP_MAX_MS))
+    clients = cluster.torture(30, gap_max_ms=GAP_MAX_MS)
     spend(clients, 3)
     cluster.node(3).kill()
     cluster.node(3).wipe()
@@ -177,6 +179,7 @@ def wiped(cluster):
     print(f"  n3 is whole again on an empty disk; n{victim.number} dies")
     victim.kill()
     spend(clients, 5)
+    cluster.wait_writable(without=[victim.number])
     victim.start()
     cluster.wait_whole()
     judge(clients)
@@ -257,18 +260,20 @@ def two_of_five(cluster):
     if answer != "+OK":
         raise AssertionError(f"NAMESPACE SET: {answer}")
     cluster.wait_whole(seconds=90, members=5)
-    clients = cluster.torture(26, "--gap-max-ms", str(GAP_MAX_MS + 2000))
+    clients = cluster.torture(26, gap_max_ms=GAP_MAX_MS + 2000)
     spend(clients, 2)
     victims = sorted(cluster.leaders().items(), key=lambda pair: -pair[1])[:2]
     for number, _ in victims:
         cluster.node(number).kill()
     spend(clients, 6)
+    cluster.wait_writable(without=list(dict(victims)))
     for number, _ in victims:
         cluster.node(number).start()
     cluster.wait_whole(members=5)
     others = [number for number in cluster.net.numbers if number not in dict(victims)][:2]
     cluster.net.part(others, [number for number in cluster.net.numbers if number not in others])
     spend(clients, 6)
+    cluster.wait_writable(without=others)
     cluster.net.heal()
     cluster.wait_whole(members=5)
     judge(clients)

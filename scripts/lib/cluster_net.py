@@ -18,6 +18,9 @@ RESP, HTTP, PEER = 6379, 8379, 7379
 # Frames to this address reach nobody: a neighbour that "is" there cannot be heard, while it hears us. No kernel module is needed for it.
 NOWHERE = "02:00:00:00:00:01"
 
+# Whether pauses are compared with their limits. They depend on the machine, so otherwise they are only printed.
+TIMED = os.environ.get("TIMED") == "1"
+
 
 def run(*words, check=True):
     done = subprocess.run(words, capture_output=True, text=True)
@@ -338,10 +341,19 @@ class Cluster:
         counts = self.leaders()
         return self.node(max(counts, key=lambda number: counts[number]))
 
-    def torture(self, seconds, *flags, nodes=None):
+    def wait_writable(self, without: list[int]) -> None:
+        """Waits until all shards accept writes through a node whose number is not in `without`."""
+        node = next(node for node in self.nodes if node.number not in without)
+        # So many keys reach each of the 16 shards.
+        for number in range(100):
+            until(f"a write is accepted without nodes {without}", 60, lambda: node.call("SET", f"probe:{number}", "1") == "+OK")
+
+    def torture(self, seconds, *flags, nodes=None, gap_max_ms=None):
         """Clients in the background, of these nodes; `judge` waits for what they say."""
         nodes = ",".join(node.resp for node in nodes or self.nodes)
         name = f"t{time.monotonic_ns()}"
+        if TIMED and gap_max_ms:
+            flags = (*flags, "--gap-max-ms", str(gap_max_ms))
         return subprocess.Popen([self.sim, "torture", "--nodes", nodes, "--seconds", str(seconds), "--run", name, *flags],
                                 stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 

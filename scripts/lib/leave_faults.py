@@ -36,7 +36,7 @@ def starts_no_more(gone, others):
 def leave_under_load(cluster, gap_max_ms):
     """Answers the clients, whose histories are still to be judged."""
     cluster.start()
-    clients = cluster.torture(28, "--gap-max-ms", str(gap_max_ms))
+    clients = cluster.torture(28, gap_max_ms=gap_max_ms)
     writers = begin(cluster)
     spend(2)
     # It leads shards, too, and has most to hand over.

@@ -1,0 +1,63 @@
+# Sourced by .ci/run and scripts/ci/extended: runs stages with a time limit each, and sums them up.
+
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
+target=${CARGO_TARGET_DIR:-$PWD/target}
+folder=$(mktemp -d)
+trap 'rm -rf "$folder"' EXIT
+# One line for each stage: its name, exit status, passed and failed tests, and seconds.
+results=$folder/results failures=$folder/failures
+touch "$results" "$failures"
+# Lines that report a failure in the output of cargo and of our scripts.
+failing='FAILED|OVER THE LIMIT|panicked at|^error|^warning: unused|Error:|: failed'
+# The exit status of a stage that this machine cannot run.
+not_run=77
+
+# stage NAME MINUTES COMMAND…: runs the command, and counts the tests that it reports. The limit only ends a hang.
+stage() {
+  local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed
+  shift 2
+  echo "== $name (limit ${minutes} min)"
+  timeout --kill-after=30 "${minutes}m" "$@" 2>&1 | tee "$log"
+  status=${PIPESTATUS[0]}
+  passed=$(sed -nE 's/^(test result: [a-zA-Z]+\. |checks: )([0-9]+) passed.*/\2/p' "$log" | awk '{s+=$1} END {print s+0}')
+  failed=$(sed -nE 's/^(test result: [a-zA-Z]+\. |checks: )[0-9]+ passed[;,] ([0-9]+) failed.*/\2/p' "$log" | awk '{s+=$1} END {print s+0}')
+  if [ "$status" -eq $not_run ]; then
+    echo "== $name: $(grep -a -m1 'NOT RUN' "$log")" >>"$failures"
+  elif [ "$status" -ne 0 ]; then
+    [ "$failed" -eq 0 ] && failed=1
+    [ "$status" -eq 124 ] && echo "== $name: over its limit of ${minutes} min"
+    { echo "== what failed in $name"; grep -aE "$failing" "$log" | head -40; echo "== its last lines"; tail -n 15 "$log"; } >>"$failures"
+  fi
+  echo "$name $status $passed $failed $((SECONDS - began))" >>"$results"
+  echo "== $name: exit $status, $((SECONDS - began)) s"
+}
+
+# lane NICENESS FUNCTION: runs the function's stages in the background. `join_lanes` prints their output.
+lanes=()
+lane() {
+  { renice -n "$1" -p "$BASHPID" >/dev/null; "$2"; } >"$folder/lane-$2" 2>&1 &
+  lanes+=("$! $2")
+}
+
+join_lanes() {
+  local pid name
+  for entry in "${lanes[@]}"; do
+    read -r pid name <<<"$entry"
+    wait "$pid" || echo "$name $? 0 1 0" >>"$results"
+    cat "$folder/lane-$name"
+  done
+  lanes=()
+}
+
+# Prints the failures again, then the time of each stage and the number of tests. Fails if a stage has failed.
+summary() {
+  local broken skipped
+  cat "$failures"
+  echo "== seconds:$(awk '{printf " %s %s,", $1, $5}' "$results") all stages $SECONDS"
+  broken=$(awk -v skip=$not_run '$2 != 0 && $2 != skip {printf " %s", $1}' "$results")
+  skipped=$(awk -v skip=$not_run '$2 == skip {printf " %s", $1}' "$results")
+  [ -n "$skipped" ] && echo "== stages that this machine cannot run:$skipped"
+  [ -n "$broken" ] && echo "== failed stages:$broken"
+  awk '{p += $3; f += $4} END {print p + 0 " passed, " f + 0 " failed"}' "$results"
+  [ -z "$broken" ]
+}
