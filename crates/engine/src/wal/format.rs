@@ -15,6 +15,9 @@ const MAGIC: &[u8; 8] = b"KVRMWAL\0";
 /// The format written, and the only one read so far.
 pub(crate) const FORMAT: u32 = 1;
 const HEADER_USED_BYTES: usize = 56;
+/// The reserved length and its checksum follow. They have a checksum of their own so that earlier builds, which
+/// wrote zeros there, still read the header.
+const RESERVED_END: usize = HEADER_USED_BYTES + 12;
 
 /// What a segment says of itself and of the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) first_sequence: Sequence,
     /// Mixed into every checksum of its groups.
     pub(crate) salt: u64,
+    /// The length of the file, which was durable before the header was written; 0 if unknown.
+    pub(crate) reserved_bytes: u64,
 }
 
 /// What the first page of a segment holds.
@@ -56,6 +61,8 @@ impl SegmentHeader {
         }
         let checksum = header_checksum(&page);
         page[12..16].copy_from_slice(&checksum.to_le_bytes());
+        page.extend_from_slice(&self.reserved_bytes.to_le_bytes());
+        page.extend_from_slice(&crc32c::crc32c(&page).to_le_bytes());
         page.resize(HEADER_BYTES, 0);
         page
     }
@@ -65,7 +72,7 @@ impl SegmentHeader {
         if page.iter().all(|&byte| byte == 0) {
             return HeaderPage::Blank;
         }
-        let Some(used) = page.get(..HEADER_USED_BYTES) else {
+        let Some(used) = page.get(..HEADER_USED_BYTES).filter(|_| page.len() >= RESERVED_END) else {
             return HeaderPage::Bad(format!("{} bytes", page.len()));
         };
         if !used.starts_with(MAGIC) {
@@ -83,10 +90,17 @@ impl SegmentHeader {
                 previous_end: number(32),
                 first_sequence: number(40),
                 salt: number(48),
+                reserved_bytes: reserved_bytes(page).unwrap_or(0),
             }),
             other => HeaderPage::UnknownFormat(other.unwrap_or(0)),
         }
     }
+}
+
+fn reserved_bytes(page: &[u8]) -> Option<u64> {
+    let covered = page.get(..RESERVED_END - 4)?;
+    let is_whole = u32_at(page, covered.len())? == crc32c::crc32c(covered);
+    u64_at(page, HEADER_USED_BYTES).filter(|_| is_whole)
 }
 
 /// Over everything but the checksum's own four bytes.
@@ -181,8 +195,14 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const HEADER: SegmentHeader =
-        SegmentHeader { id: 7, previous_id: 6, previous_end: 4711, first_sequence: 99, salt: 0xdead_beef };
+    const HEADER: SegmentHeader = SegmentHeader {
+        id: 7,
+        previous_id: 6,
+        previous_end: 4711,
+        first_sequence: 99,
+        salt: 0xdead_beef,
+        reserved_bytes: 1 << 20,
+    };
 
     #[test]
     fn a_header_comes_back() {
@@ -191,6 +211,10 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&page), HeaderPage::Valid(HEADER));
         assert_eq!(SegmentHeader::decode(&[0; HEADER_BYTES]), HeaderPage::Blank);
         assert!(matches!(SegmentHeader::decode(&page[..40]), HeaderPage::Bad(_)));
+        let mut of_earlier_build = page;
+        of_earlier_build[HEADER_USED_BYTES..].fill(0);
+        let expected = SegmentHeader { reserved_bytes: 0, ..HEADER };
+        assert_eq!(SegmentHeader::decode(&of_earlier_build), HeaderPage::Valid(expected));
     }
 
     #[test]

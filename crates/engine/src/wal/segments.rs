@@ -76,7 +76,19 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     }
     chain.live = link(dir, &mut valid, newest, needed_from)?;
     chain.older = valid.into_values().collect();
+    chain.live.last().map_or(Ok(()), check_length)?;
     Ok(chain)
+}
+
+/// A crash never shortens a segment. Without this check, the records that a truncation took from the newest one
+/// would look as if they had never been written.
+fn check_length(segment: &Segment) -> Result<()> {
+    let (found, reserved) = (segment.file_bytes, segment.header.reserved_bytes);
+    if found >= reserved {
+        return Ok(());
+    }
+    let expected = format!("a log segment of {reserved} bytes");
+    Err(Error::damaged(&segment.path, found, expected, "the end of the file: it was truncated"))
 }
 
 /// All segments in `dir` whose header can be read, oldest first.
@@ -160,7 +172,9 @@ fn read_header(
     };
     let mut body = vec![0; BODY_LOOK_BYTES];
     let read = read_some(&*file, path, &mut body, HEADER_BYTES as u64)?;
-    let body_used = body.iter().take(read).any(|&byte| byte != 0);
+    // A header is written only into a file of full length, so a part of one is the rest of a truncated segment.
+    let is_truncated = page.len() < HEADER_BYTES && page.iter().any(|&byte| byte != 0);
+    let body_used = is_truncated || body.iter().take(read).any(|&byte| byte != 0);
     Ok(Err(Unusable { found, body_used }))
 }
 

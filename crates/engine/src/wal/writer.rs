@@ -134,8 +134,10 @@ impl Writer {
         }
         let Prepared { id, path, file } = prepared;
         let (previous_id, previous_end) = self.previous;
+        let reserved_bytes = file.len().map_err(|error| Error::io("measure", &path, error))?;
+        let salt = self.fs.random();
         let header =
-            SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt: self.fs.random() };
+            SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt, reserved_bytes };
         file.write_at(&header.encode(), 0).map_err(|error| Error::io("write", &path, error))?;
         file.sync().map_err(|error| Error::io("sync", &path, error))?;
         let at = FIRST_GROUP_AT;

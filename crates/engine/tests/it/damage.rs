@@ -174,6 +174,31 @@ fn a_file_cut_short_is_found() {
     }
 }
 
+/// After a crash a truncated segment looked like a log that ends early. The store opened without the
+/// acknowledged writes, and its replica could then overwrite those of the others.
+#[test]
+fn a_log_that_was_truncated_after_a_crash_is_damage() {
+    let fs = SimFs::new(7);
+    let store = open(&fs).expect("a new store");
+    let one = store.tree("one", TreeSettings::with_history()).expect("a tree");
+    let other = store.tree("other", TreeSettings::newest_only()).expect("a tree");
+    (1..=30).for_each(|version| write(&store, &one, &other, version));
+    store.commit_at(store.visible(), Durability::Synced).wait().expect("synced");
+    let (crashed, segment) = (fs.after_kill(), Path::new("/store/wal/000000000001.wal"));
+    let expected = read_all(&crashed.copy()).expect("the store is whole");
+    for left in [1, 40, 60, 100, 4096, 4500, 5000, (16 << 10) - 1] {
+        let cut = crashed.copy();
+        let file = kvorum_engine::fs::Fs::open(&cut, segment, true).expect("it is there");
+        file.set_len(left).expect("it is cut");
+        let opened = read_all(&cut.copy());
+        assert!(matches!(&opened, Err(Error::Damaged { path, .. }) if path == segment), "{left}: {opened:?}");
+        let salvaged = kvorum_engine::salvage(STORE, "/saved", &settings(), &parts(&cut)).expect("salvaged");
+        assert!(!salvaged.checked.is_clean(), "{left}");
+        let saved = Store::open("/saved", settings(), parts(&cut)).expect("what was saved opens");
+        assert_eq!(content(&saved).expect("readable") == expected, left > 8 << 10, "{left}");
+    }
+}
+
 #[test]
 fn a_whole_store_checks_clean_and_nothing_in_it_changes() {
     let fs = small_store();
