@@ -9,7 +9,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{SLOTS, ShardId};
-use kvorum_control::NodeState;
+use kvorum_control::{NodeState, ShardRow};
 use kvorum_sync::StoreId;
 
 /// The nodes, and the slots that each leads.
@@ -46,6 +46,8 @@ pub struct SlotRange {
     pub last: u16,
     /// The place of its leader among the nodes; `None`: it has none at the moment.
     pub leader: Option<usize>,
+    /// Whether this node reaches the leader and a majority of the replicas.
+    pub is_served: bool,
 }
 
 impl Node {
@@ -61,7 +63,7 @@ impl Node {
             Some(cluster) => of_cluster(cluster, self.current(NamespaceId::ZERO), own),
             None => {
                 let node = node(store_id(self.inner.store_id), own, true);
-                let slots = SlotRange { first: 0, last: SLOTS - 1, leader: Some(0) };
+                let slots = SlotRange { first: 0, last: SLOTS - 1, leader: Some(0), is_served: true };
                 Topology { nodes: vec![node], slots: vec![slots], version: 1 }
             }
         }
@@ -101,7 +103,9 @@ fn of_cluster(cluster: &Cluster, zero: NamespaceId, own: &str) -> Topology {
     let mut nodes = vec![node(cluster.me, own, true)];
     for (store, row) in others {
         stores.push(*store);
-        nodes.push(node(*store, &row.info.resp_cluster, row.state != NodeState::Down));
+        // Without a majority the map cannot record that a node is down, so the connection counts too.
+        let is_up = row.state != NodeState::Down && cluster.transport.is_up(*store);
+        nodes.push(node(*store, &row.info.resp_cluster, is_up));
     }
     let mut slots: Vec<SlotRange> = Vec::new();
     for shard in ShardId::all_of(zero) {
@@ -109,9 +113,16 @@ fn of_cluster(cluster: &Cluster, zero: NamespaceId, own: &str) -> Topology {
         let leader = led.and_then(|row| row.manager());
         let leader = leader.and_then(|(_, leader)| stores.iter().position(|store| *store == leader));
         let (first, last) = slots_of(zero, shard);
+        let is_up = |at: usize| nodes.get(at).is_some_and(|node| node.is_up);
+        let is_reached =
+            |store: &&StoreId| stores.iter().position(|known| known == *store).is_some_and(is_up);
+        let has_majority = |row: &ShardRow| {
+            row.acting().as_slice().iter().filter(is_reached).count() >= row.acting().majority()
+        };
+        let is_served = leader.is_some_and(is_up) && led.is_some_and(has_majority);
         match slots.last_mut() {
-            Some(before) if before.leader == leader => before.last = last,
-            _ => slots.push(SlotRange { first, last, leader }),
+            Some(before) if (before.leader, before.is_served) == (leader, is_served) => before.last = last,
+            _ => slots.push(SlotRange { first, last, leader, is_served }),
         }
     }
     Topology { nodes, slots, version: map.version }

@@ -216,6 +216,9 @@ fn cluster(about: &About<'_>, out: &mut String) -> std::fmt::Result {
         let led = status.shards.iter().filter(|shard| shard.led).count();
         write!(out, "cluster_shards:{}\r\ncluster_shards_led:{led}\r\n", status.shards.len())?;
     }
+    // The same answer as that of `/readyz`, for load balancers that check over the Redis protocol.
+    let is_ready = !about.shared.shutdown.is_stopping() && about.shared.node.unready().is_none();
+    write!(out, "kvorum_ready:{}\r\n", u8::from(is_ready))?;
     write!(out, "cluster_enabled:{enabled}\r\nstore_id:{}\r\nepoch:{}\r\n", figures.store_id, figures.epoch)
 }
 

@@ -2,6 +2,7 @@
 
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
+use kvorum_engine::{Clock as _, SystemClock};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -155,6 +156,37 @@ fn a_cluster_that_lost_its_power_has_everything_acknowledged() {
     for node in &nodes {
         check(&mut node.connect(), &acknowledged);
     }
+}
+
+/// The survivor reported `cluster_state:ok` and healthy masters, because only a majority can record in the map
+/// that nodes are down.
+#[test]
+fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
+    let flags = ["--resp-cluster", "127.0.0.1:0"].map(str::to_owned).to_vec();
+    let cluster = Cluster { flags, ..Cluster::new(3) };
+    let mut nodes = cluster.start_all();
+    let line =
+        nodes[0].lines.iter().find_map(|line| line.strip_prefix("resp-cluster ")).expect("its address");
+    let mut client =
+        Client::connect(line.split_whitespace().next().expect("an address").parse().expect("an address"));
+    let mut wait_for = |command: [&str; 2], text: &str, times: usize| {
+        let clock = SystemClock::new();
+        loop {
+            let Reply::Bulk(reply) = client.call(&command) else { panic!("{command:?}") };
+            let reply = String::from_utf8_lossy(&reply).into_owned();
+            if reply.matches(text).count() == times {
+                return;
+            }
+            assert!(clock.monotonic().as_secs() < 60, "{command:?} lacks {text}: {reply}");
+        }
+    };
+    wait_for(["CLUSTER", "INFO"], "cluster_state:ok", 1);
+    wait_for(["INFO", "cluster"], "kvorum_ready:1", 1);
+    nodes.split_off(1).into_iter().for_each(Node::kill);
+    wait_for(["CLUSTER", "NODES"], "master,fail", 2);
+    wait_for(["CLUSTER", "INFO"], "cluster_state:fail", 1);
+    wait_for(["CLUSTER", "INFO"], "cluster_slots_fail:16384", 1);
+    wait_for(["INFO", "cluster"], "kvorum_ready:0", 1);
 }
 
 /// Writes all of the test's keys, and leaves when each of them is acknowledged.

@@ -179,8 +179,8 @@ fn nodes(topology: &Topology) -> String {
 }
 
 fn info(topology: &Topology) -> String {
-    let up = led(topology).filter(|(_, node)| node.is_up);
-    let served: u32 = up.map(|(range, _)| u32::from(range.last - range.first) + 1).sum();
+    let served = topology.slots.iter().filter(|range| range.is_served);
+    let served: u32 = served.map(|range| u32::from(range.last - range.first) + 1).sum();
     let size = (0..topology.nodes.len()).filter(|at| led_by(topology, *at).next().is_some()).count();
     let (all, known, version) = (u32::from(SLOTS), topology.nodes.len(), topology.version);
     let (state, lost) = (if served == all { "ok" } else { "fail" }, all - served);
