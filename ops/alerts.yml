@@ -120,7 +120,7 @@ groups:
           summary: "a certificate between nodes ends soon, or can't be used"
           remedy: "renew it in its file"
       - alert: KvorumBackupOld
-        expr: "time() - kvorum_backup_last_success_timestamp_seconds > 2 * 86400"
+        expr: "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400"
         for: 1h
         labels:
           severity: warning

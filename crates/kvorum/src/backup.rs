@@ -11,6 +11,7 @@ use std::path::Path;
 
 /// Takes a backup of the node that `settings` name, or of its cluster, into `target`.
 pub(crate) fn backup(settings: &Settings, target: &Path) -> Result<(), String> {
+    require_directory(target)?;
     let asked = Asked::of(settings, "a backup")?;
     let address = asked.address;
     // What can be known before is said before a node works for nothing.
@@ -38,6 +39,20 @@ pub(crate) fn backup(settings: &Settings, target: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Refuses `-` and URLs. They are valid relative paths, but the user means a pipe or a remote store.
+fn require_directory(path: &Path) -> Result<(), String> {
+    let text = path.to_string_lossy();
+    let is_url = text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'));
+    let meant = match &*text {
+        "-" => "a pipe",
+        _ if is_url => "a URL",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "a backup is a local directory, and {meant} is not supported: copy the directory with another tool"
+    ))
+}
+
 /// Whether a node belongs to a cluster with others.
 fn is_one_of_several(asked: &Asked<'_>) -> bool {
     let status = asked.json("/v1/cluster", &Ask::Get);
@@ -46,6 +61,7 @@ fn is_one_of_several(asked: &Asked<'_>) -> bool {
 
 /// Makes a store in the settings' data folder of the backup in `source`.
 pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> {
+    require_directory(source)?;
     let data = &settings.data;
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
     let meter = Meter::new("restore");

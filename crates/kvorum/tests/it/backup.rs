@@ -170,6 +170,48 @@ fn a_target_or_folder_that_holds_something_is_refused() {
     assert_eq!(names(folder.path()), ["backup", "data", "full"]);
 }
 
+/// These were taken for relative paths: success was reported, and directories named `s3:` and `-` appeared.
+#[test]
+fn a_url_or_a_pipe_is_refused_as_target() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    for target in ["s3://bucket/x", "-"] {
+        let http = node.http.to_string();
+        let error = refused(&run(kvorum(&["backup", target, "--http", &http]).current_dir(folder.path())));
+        assert!(error.contains("is not supported"), "{error}");
+        let error = refused(&run(kvorum(&["restore", target]).current_dir(folder.path())));
+        assert!(error.contains("is not supported"), "{error}");
+    }
+    assert_eq!(names(folder.path()), ["data"]);
+}
+
+/// The value of the metric that the alert on old backups uses.
+pub(crate) fn last_backup(node: &Node) -> Option<String> {
+    let metrics = node.http("GET /metrics", b"").text();
+    let value =
+        |line: &str| Some(line.strip_prefix("kvorum_backup_last_success_timestamp_seconds ")?.to_owned());
+    metrics.lines().find_map(value)
+}
+
+/// Only `BGSAVE` set the metric, so the alert never fired for `kvorum backup`.
+#[test]
+fn the_time_of_the_last_backup_is_a_metric_also_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, target) = (folder.path().join("data"), folder.path().join("backup"));
+    let mut node = Node::start(&data, &[]);
+    let mut before = last_backup(&node);
+    assert_eq!(before, None);
+    for _ in 0..2 {
+        succeeded(&backup(&node, &target, &[]));
+        let taken = last_backup(&node);
+        assert!(taken.is_some() && taken != before, "{taken:?}");
+        node.kill();
+        node = Node::start(&data, &[]);
+        before = last_backup(&node);
+        assert_eq!(before, taken);
+    }
+}
+
 #[test]
 fn a_second_backup_into_the_same_folder_brings_only_what_is_new() {
     let folder = tempfile::tempdir().unwrap();

@@ -220,6 +220,7 @@ fn a_backup_of_a_cluster_is_whole_whichever_node_is_asked() {
         let target = cluster.dir.path().join(format!("backup-{number}"));
         let text = succeeded(&backup(node, &target, &[]));
         assert!(text.contains("of 3 nodes"), "{text}");
+        assert!(crate::backup::last_backup(node).is_some(), "the node that was asked has no metric of it");
         let data = cluster.dir.path().join(format!("restored-{number}"));
         succeeded(&restore(&target, &data));
         let restored = Node::start(&data, &[]);

@@ -3,7 +3,7 @@
 use super::page::Page;
 use super::restore::{WORK, read_page};
 use kvorum_catalog::Result;
-use kvorum_catalog::files::{list, remove_all};
+use kvorum_catalog::files::{create_durably, failed, list, remove_all, write_whole};
 use kvorum_engine::Clock;
 use kvorum_engine::fs::Fs;
 use parking_lot::Mutex;
@@ -14,6 +14,8 @@ use std::time::Duration;
 
 pub(super) const CHECKPOINTS: &str = "checkpoints";
 const STREAMS: &str = "backup.tmp";
+/// A directory with one file, whose name is the time of the last backup that this node sent completely.
+const LAST_BACKUP: &str = "last-backup";
 /// What the name of a checkpoint ends with while it is made.
 pub(super) const UNFINISHED: &str = ".tmp";
 
@@ -36,6 +38,7 @@ struct State {
     last_took: Option<Duration>,
     last_failed: bool,
     saves: u64,
+    last_success_ms: Option<u64>,
 }
 
 /// The state of the checkpoints that `BGSAVE` and `SAVE` make.
@@ -52,6 +55,8 @@ pub struct SaveStats {
     pub last_failed: bool,
     /// Checkpoints made by this run.
     pub saves: u64,
+    /// When the last checkpoint or completely sent backup was taken, in Unix milliseconds.
+    pub last_success_ms: Option<u64>,
     /// Writes since the last one.
     pub changes: u64,
     /// Whether a backup is being sent.
@@ -71,6 +76,7 @@ impl Saves {
             last_took: None,
             last_failed: false,
             saves: 0,
+            last_success_ms: None,
         };
         let dir = data.join(CHECKPOINTS);
         let mut found = Vec::new();
@@ -85,6 +91,8 @@ impl Saves {
             state.last_ms = *last;
             state.last_sequence = read_sequence(&*fs, &dir.join(last.to_string()));
         }
+        let sent = list(&*fs, &data.join(LAST_BACKUP))?.into_iter().filter_map(|entry| time_of(&entry.name));
+        state.last_success_ms = sent.chain(found).max();
         let (streaming, streams) = (AtomicBool::new(false), AtomicU64::new(0));
         Ok(Saves { fs, data: data.to_owned(), clock, streaming, streams, state: Mutex::new(state) })
     }
@@ -102,6 +110,7 @@ impl Saves {
             last_took: state.last_took,
             last_failed: state.last_failed,
             saves: state.saves,
+            last_success_ms: state.last_success_ms,
             changes: visible.saturating_sub(state.last_sequence),
             streaming: self.streaming.load(Relaxed),
         }
@@ -124,7 +133,28 @@ impl Saves {
             state.last_sequence = page.sequence;
             state.last_took = took;
             state.saves += 1;
+            state.last_success_ms = Some(page.taken_ms);
         }
+    }
+
+    /// Records that the backup taken at this time was sent completely. Blocks.
+    pub(super) fn sent(&self, taken_ms: u64) {
+        self.state.lock().last_success_ms = Some(taken_ms);
+        if let Err(error) = self.store_sent(taken_ms) {
+            tracing::warn!("the time of this backup will be unknown after a restart: {error}");
+        }
+    }
+
+    fn store_sent(&self, taken_ms: u64) -> Result<()> {
+        let (fs, dir) = (&*self.fs, self.data.join(LAST_BACKUP));
+        let path = dir.join(taken_ms.to_string());
+        match list(fs, &dir)?.first() {
+            Some(entry) => {
+                fs.rename(&dir.join(&entry.name), &path).map_err(|error| failed("rename", &path, error))?
+            }
+            None => create_durably(fs, &dir).and_then(|()| write_whole(fs, &path, b""))?,
+        }
+        fs.sync_dir(&dir).map_err(|error| failed("sync", &dir, error))
     }
 }
 

@@ -5,12 +5,14 @@ use super::checkpoint::checkpoint;
 use super::gather::{Gathered, gather};
 use super::page::{FILES, Page};
 use super::place::Place;
+use super::saves::Saves;
 use crate::node::Node;
 use crate::standalone::ReplicationMode;
 use bytes::Bytes;
 use kvorum_catalog::files::damaged;
 use kvorum_catalog::{Error, Result};
 use std::collections::HashSet;
+use std::sync::Arc;
 
 /// A backup that is being sent. Its nodes go on; what is written from now on is not in it.
 pub struct Backup {
@@ -21,6 +23,9 @@ pub struct Backup {
     next: usize,
     offset: u64,
     source: Source,
+    /// The bytes that were not read yet.
+    left_bytes: u64,
+    saves: Arc<Saves>,
 }
 
 enum Source {
@@ -57,7 +62,10 @@ impl Node {
         };
         page.files.iter_mut().for_each(|file| file.held = held.contains(&file.hash));
         let head = Some(Bytes::from(page.text()));
-        Ok(Some(Backup { page, head, next: 0, offset: 0, source }))
+        let saves = Arc::clone(&inner.saves);
+        let mut backup = Backup { page, head, next: 0, offset: 0, source, left_bytes: 0, saves };
+        backup.left_bytes = backup.stream_bytes();
+        Ok(Some(backup))
     }
 }
 
@@ -69,6 +77,16 @@ impl Backup {
 
     /// The next piece of the stream, at most 256 KiB but for the page itself; `None` at its end. Reads from the disk, or asks other nodes.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>> {
+        let Some(piece) = self.read()? else { return Ok(None) };
+        self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
+        // A caller that knows the length does not ask again after the last piece.
+        if self.left_bytes == 0 {
+            self.saves.sent(self.page.taken_ms);
+        }
+        Ok(Some(piece))
+    }
+
+    fn read(&mut self) -> Result<Option<Bytes>> {
         if let Some(head) = self.head.take() {
             return Ok(Some(head));
         }

@@ -135,7 +135,7 @@ pub(super) const ALERTS: &[Alert] = &[
     alert(
         "backup_old",
         "warning",
-        ("time() - kvorum_backup_last_success_timestamp_seconds > 2 * 86400", "1h"),
+        ("time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400", "1h"),
         "the last backup is older than 2 days; only once there has been one",
         "`kvorum backup TARGET`, or `BGSAVE`",
     ),

@@ -123,13 +123,10 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_last_success_timestamp_seconds",
         &[],
-        "When the last checkpoint was made, by BGSAVE or for a backup; nothing before the first",
+        "When this node last sent a whole backup or made a checkpoint; absent before the first",
         |from, to| {
-            let saves = &from.node.saves;
-            // Before the first one it is the start of the node.
-            let started_ms = from.shared.node.now_ms().saturating_sub(from.node.uptime.as_millis() as u64);
-            if saves.saves > 0 || saves.last_ms + 1000 < started_ms {
-                to.one(saves.last_ms as f64 / 1000.0);
+            if let Some(taken_ms) = from.node.saves.last_success_ms {
+                to.one(taken_ms as f64 / 1000.0);
             }
         },
     ),
