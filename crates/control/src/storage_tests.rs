@@ -43,6 +43,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[test]
+#[ignore = "it sleeps for nine seconds: .ci/run has a stage for it"]
 fn openrafts_suite() {
     Suite::test_all(Builder).unwrap();
 }

@@ -34,6 +34,9 @@ pub struct NodeSettings {
     pub keep_whole_wal: bool,
     /// What a good clock may differ from another one, in milliseconds. One that differs more is taken for wrong.
     pub max_clock_skew_ms: u64,
+    /// How long a backup of a cluster is retried while a leader changes, a node leaves or a replica is filled.
+    #[doc(hidden)]
+    pub backup_retry_ms: u64,
     /// Collections up to this size are one value each; those beyond are expanded: each element has an entry of its own. `None`: all are one value, of at
     /// most [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
     #[doc(hidden)]
@@ -59,6 +62,7 @@ impl NodeSettings {
             database_shards: SHARDS_DEFAULT,
             keep_whole_wal: false,
             max_clock_skew_ms: 500,
+            backup_retry_ms: 20_000,
             packed: Some(PackedLimits::default()),
             ranks: RankSettings::default(),
             cluster: None,

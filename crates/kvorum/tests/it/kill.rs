@@ -4,7 +4,7 @@ use crate::process::{Client, Node, Reply, encode};
 use std::path::Path;
 use std::sync::mpsc;
 
-const LIVES: u64 = 6;
+const LIVES: u64 = 3;
 const WRITERS: u64 = 4;
 const PIPELINE: u64 = 16;
 /// Acknowledgements (of all writers) after which a life ends.

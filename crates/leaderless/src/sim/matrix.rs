@@ -3,6 +3,7 @@
 
 use super::world::World;
 use super::*;
+use std::sync::LazyLock;
 
 const QUORUMS: [(u8, u8); 6] = [(1, 1), (1, 2), (2, 2), (1, 3), (2, 3), (3, 3)];
 
@@ -68,12 +69,19 @@ fn keys() -> Vec<Bytes> {
     keys.filter(|key| firsts.insert(world.order_of(key)[0])).take(3).collect()
 }
 
+/// One of the keys, in rotation; with `STRIDE=1` all of them.
+fn keys_for(case: usize) -> Vec<Bytes> {
+    static KEYS: LazyLock<Vec<Bytes>> = LazyLock::new(keys);
+    let is_exhaustive = std::env::var("STRIDE").is_ok_and(|stride| stride == "1");
+    if is_exhaustive { KEYS.clone() } else { vec![KEYS[case % KEYS.len()].clone()] }
+}
+
 #[test]
 fn a_node_that_was_down_misses_nothing_that_a_quorum_sees() {
     for story in STORIES {
         for quorum in QUORUMS {
             for down in 0..7 {
-                for key in keys() {
+                for key in keys_for(down + story as usize) {
                     returns(story, &key, quorum, down);
                 }
             }
@@ -113,7 +121,7 @@ fn a_node_with_an_empty_disk_serves_no_reads_before_it_is_rebuilt() {
     for story in STORIES {
         for (ack, from) in QUORUMS {
             for down in 1..7_usize {
-                for key in keys() {
+                for key in keys_for(down + story as usize) {
                     wiped(story, &key, (ack, from), down);
                 }
             }

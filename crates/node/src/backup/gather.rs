@@ -23,9 +23,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// For so long it is tried again when a leader changes, a node goes or a replica is being filled.
-const TRIED_FOR: Duration = Duration::from_secs(20);
-
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// Two that begin at the same time keep each other from it: one of them comes first when they try again.
@@ -91,7 +88,7 @@ pub(super) fn gather(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<(Page
 }
 
 async fn gather_patiently(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<(Page, Gathered)>> {
-    let begun = Instant::now();
+    let (begun, tried_for) = (Instant::now(), Duration::from_millis(node.inner.settings.backup_retry_ms));
     loop {
         let backup = node.inner.fs.random();
         let (node, cluster) = (node.clone(), Arc::clone(cluster));
@@ -109,7 +106,7 @@ async fn gather_patiently(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<
             Err(Setback::InFlight) if begun.elapsed() >= GIVES_WAY_FOR => return Ok(None),
             Err(Setback::InFlight) => {}
             Err(Setback::Refused(error)) => return Err(error),
-            Err(Setback::Passing(why)) if begun.elapsed() >= TRIED_FOR => {
+            Err(Setback::Passing(why)) if begun.elapsed() >= tried_for => {
                 return Err(Error::NotNow(format!("a backup would not be whole: {why}")));
             }
             Err(Setback::Passing(why)) => tracing::debug!("the backup is tried again: {why}"),

@@ -47,6 +47,7 @@ struct World {
 fn settings(dir: &TempDir, number: usize, listener: PeerListener, bootstrap: Bootstrap) -> NodeSettings {
     let mut settings = NodeSettings::new(dir.path().join(format!("n{number}")));
     settings.memory_bytes = 16 << 20;
+    settings.backup_retry_ms = 2500;
     let mut cluster = ClusterSettings::new(format!("n{number}"), listener);
     cluster.bootstrap = bootstrap;
     cluster.secret = Some(b"a secret of the test".to_vec());

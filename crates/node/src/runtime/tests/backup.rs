@@ -13,6 +13,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 /// Takes a backup by one of the nodes into `target`, and answers its page and how many bytes were sent.
 async fn take(node: &Node, target: &Path) -> crate::Result<(Page, u64)> {
+    let begun = boot_time::now();
+    loop {
+        match take_once(node, target).await {
+            // These nodes give up sooner than a busy machine may need for an election.
+            Err(Error::NotNow(_)) if within_timeout(begun) => {}
+            taken => return taken,
+        }
+    }
+}
+
+async fn take_once(node: &Node, target: &Path) -> crate::Result<(Page, u64)> {
     let (node, target) = (node.clone(), target.to_owned());
     let taken = tokio::task::spawn_blocking(move || {
         let held = backup::held(&StdFs, &target)?;
@@ -149,7 +160,7 @@ fn a_backup_does_without_a_node_that_is_gone_but_not_without_a_leader() {
         // Of three copies two may be gone now.
         end(&mut world, 3, false).await;
         end(&mut world, 2, false).await;
-        let refused = take(world.node(0), &target).await;
+        let refused = take_once(world.node(0), &target).await;
         let Err(Error::NotNow(why)) = refused else { panic!("{refused:?}") };
         assert!(why.contains("would not be whole") && why.contains("has no leader"), "{why}");
         let (_, damages) = backup::inspect(&StdFs, &target, &mut |_| ()).unwrap();
@@ -170,13 +181,7 @@ fn what_a_node_lacks_that_is_being_filled_comes_from_others() {
         let knows = |status: &ClusterStatus| status.nodes.iter().filter(|node| node.reachable).count() == 5;
         within("it is one of the cluster", &taker, taker.cluster_until(knows)).await;
         let target = world.dir.path().join("backup");
-        let taken = loop {
-            match take(&taker, &target).await {
-                // It may take a while until it is let in, or a shard is led again.
-                Err(Error::NotNow(_)) => {}
-                taken => break taken.unwrap(),
-            }
-        };
+        let taken = take(&taker, &target).await.unwrap();
         assert!(taken.0.parts.is_some());
         has_all(&restored(&world, &target, "restored").await).await;
     });
