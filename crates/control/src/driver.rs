@@ -24,6 +24,7 @@ use openraft::ChangeMembers;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -100,7 +101,12 @@ impl Control {
     ///
     /// # Errors
     /// When the log can't be read, or openraft not be started.
-    pub async fn start(parts: ControlParts) -> io::Result<Control> {
+    pub fn start(parts: ControlParts) -> Pin<Box<dyn Future<Output = io::Result<Control>> + Send>> {
+        // An `async fn` is compiled in the crate that awaits it, which would compile all of openraft's core.
+        Box::pin(Control::start_unboxed(parts))
+    }
+
+    async fn start_unboxed(parts: ControlParts) -> io::Result<Control> {
         let (sender, maps) = watch::channel(Arc::new(Map::default()));
         let (store, boot, told) = (parts.store.clone(), parts.boot, sender.clone());
         let opened = tokio::task::spawn_blocking(move || open(&store, boot, sender)).await;
