@@ -46,7 +46,7 @@ const PARTS: usize = 16;
 const PARTS_MIN: usize = PARTS / 4;
 
 /// The size of a part in a small store. Such a part gets no huge pages.
-const PART_BYTES_FIRST: u64 = 2 << 20;
+const PART_BYTES_FIRST: u64 = 512 << 10;
 /// Parts grow when they have less than this multiple of the data's size, to twice that multiple. The spare room
 /// holds the rows of keys that were written and read again.
 const ROOM_FACTOR: u64 = 2;
