@@ -149,20 +149,23 @@ impl Prompt {
         reply.map(|reply| Rc::new(Docs::of(reply))).unwrap_or_default()
     }
 
-    /// Executes each line of the input as a command of its own: pasted text arrives in one piece.
+    /// Executes each line of the input as a command of its own: pasted text arrives in one piece. A failure ends
+    /// it, because the lines after a failed `SELECT` or `MULTI` would do something else than was meant.
     fn input(&mut self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::Done;
-        for line in words::commands(input) {
+        let mut lines = words::commands(input).into_iter();
+        while let Some(line) = lines.next() {
             if let Some(editor) = &mut self.editor {
                 editor.remember(&String::from_utf8_lossy(line));
             }
             match self.line(line) {
                 Outcome::Done => {}
-                Outcome::Failed => outcome = Outcome::Failed,
-                Outcome::Quit => return Outcome::Quit,
+                Outcome::Failed if lines.len() > 0 => {
+                    return complain(&format!("The remaining lines ({}) were not executed.", lines.len()));
+                }
+                ended => return ended,
             }
         }
-        outcome
+        Outcome::Done
     }
 
     /// Executes a line; a number in front repeats the command.

@@ -143,9 +143,14 @@ fn each_pasted_line_is_a_command_of_its_own() {
     assert_eq!(client.call(&["MSET", "tmp", "1", "keep", "still here"]), Reply::ok());
     let mut terminal = Terminal::open(node.resp, folder.path());
     terminal.wait_for("> ");
-    terminal.press("\u{1b}[200~DEL tmp\nAUTH hunter2\nGET keep\u{1b}[201~\r");
+    terminal.press("\u{1b}[200~DEL tmp\nGET keep\nAUTH hunter2\nDEL keep\u{1b}[201~\r");
     terminal.wait_for("(integer) 1");
     terminal.wait_for("\"still here\"");
+    terminal.wait_for("The remaining lines (1) were not executed.");
+    terminal.wait_for("> ");
+    // A terminal that does not mark a paste sends its lines as if they were typed.
+    terminal.press("SET tmp 1\rDEL tmp\rSTRLEN keep\r");
+    terminal.wait_for("(integer) 10");
     let history = std::fs::read_to_string(folder.path().join("kvorum/cli_history")).unwrap();
     assert!(history.contains("GET keep") && !history.contains("hunter2"), "{history}");
     let piped = piped(node.resp, folder.path(), &[], "DEL tmp\rGET keep\r");
