@@ -2,6 +2,7 @@
 
 use super::{DEFAULT, UserTable, file};
 use crate::clients::Client;
+use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::ErrorReply;
@@ -54,14 +55,7 @@ pub(crate) fn renew(shared: &Shared) {
         let table = Arc::new(UserTable::of(&users));
         (std::mem::replace(&mut *present, Arc::clone(&table)), table)
     };
-    let settings = shared.settings();
-    if table.is_open(&settings) && !before.is_open(&settings) {
-        tracing::warn!(
-            event = "password_off",
-            "clients need no password: the stored user `default` has the rule `nopass`, and stored users take \
-             precedence over `requirepass`. To require one, run CONFIG SET requirepass SECRET"
-        );
-    }
+    warn_if_opened(&shared.settings(), &before, &table);
     shared.renew_sessions();
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<super::Rights>)> = HashMap::new();
     for client in shared.clients.list() {
@@ -83,6 +77,23 @@ pub(crate) fn renew(shared: &Shared) {
             client.expel();
         }
     }
+}
+
+/// Warns if a change of the users lets clients in without a password.
+fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable) {
+    let is_about_to_be_reset = settings.reset_default_user && before.version == 0;
+    if !now.is_open(settings) || before.is_open(settings) || is_about_to_be_reset {
+        return;
+    }
+    let reason = if now.follows_settings() {
+        "`requirepass` is not set"
+    } else {
+        "the user `default` has the rule `nopass`, which takes precedence over `requirepass`"
+    };
+    tracing::warn!(
+        event = "password_off",
+        "clients need no password: {reason}. To require one, run CONFIG SET requirepass SECRET"
+    );
 }
 
 /// Follows the changes that other nodes make. Runs until the server ends.
