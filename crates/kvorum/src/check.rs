@@ -103,13 +103,13 @@ fn report_misordered(found: &Misordered) {
     let tree = tree.escape_debug();
     if *hidden_entries > 0 {
         tell_line!(
-            "tree {tree}: old versions hide newer entries ({hidden_entries}). Starting the node repairs this; \
+            "tree {tree}: old versions hide newer entries (count: {hidden_entries}). Starting the node repairs this; \
              then run `kvorum cluster verify`"
         );
     }
     if *revived_entries > 0 {
         tell_line!(
-            "tree {tree}: cancelled writes may be visible again ({revived_entries}). This cannot be repaired \
+            "tree {tree}: cancelled writes may be visible again (count: {revived_entries}). This cannot be repaired \
              in place: replace the node with an empty one, which copies its data from the others"
         );
     }

@@ -123,7 +123,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_last_success_timestamp_seconds",
         &[],
-        "When this node last sent a whole backup or made a checkpoint; absent before the first",
+        "When this node last finished sending a backup or made a checkpoint; absent before the first",
         |from, to| {
             if let Some(taken_ms) = from.node.saves.last_success_ms {
                 to.one(taken_ms as f64 / 1000.0);
