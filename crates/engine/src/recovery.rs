@@ -36,16 +36,7 @@ const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 /// Recovers the store of a folder, or makes an empty one.
 pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shared> {
     let fs = Arc::clone(&parts.fs);
-    let files = Arc::new(Files {
-        fs: Arc::clone(&fs),
-        cache: Arc::new(Cache::new(CacheSettings {
-            bytes_max: settings.cache_bytes(),
-            open_files_max: OPEN_FILES_MAX,
-        })),
-        tables_dir: path.join("tables"),
-        blobs_dir: path.join("blobs"),
-        graveyard: Graveyard::default(),
-    });
+    let files = files_in(path, &settings, &parts);
     make_dir(&*fs, path)?;
     let lock = take_lock(&*fs, path)?;
     let found = read_format(&*fs, path)?;
@@ -114,6 +105,17 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         shared.versions.read(|state| write_catalog(&*fs, &log_dir, state))?;
     }
     Ok(shared)
+}
+
+fn files_in(path: &Path, settings: &Settings, parts: &Parts) -> Arc<Files> {
+    let cache = CacheSettings { bytes_max: settings.cache_bytes(), open_files_max: OPEN_FILES_MAX };
+    Arc::new(Files {
+        fs: Arc::clone(&parts.fs),
+        cache: Arc::new(Cache::new(cache)),
+        tables_dir: path.join("tables"),
+        blobs_dir: path.join("blobs"),
+        graveyard: Graveyard::default(),
+    })
 }
 
 fn tell_torn(torn: &Torn, last: Sequence) {

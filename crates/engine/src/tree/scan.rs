@@ -16,7 +16,7 @@ impl Tree {
     /// # use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, ScanLimit, Scanned, Settings, Store, TreeSettings, View};
     /// # fn main() -> kvorum_engine::Result<()> {
     /// # let dir = tempfile::tempdir().expect("a folder");
-    /// # let store = Store::open(dir.path().join("store"), Settings::of_server(), Parts::real())?;
+    /// # let store = Store::open(dir.path().join("store"), Settings::default(), Parts::real())?;
     /// # let tree = store.tree("t", TreeSettings::default())?;
     /// let mut batch = Batch::new();
     /// (1..=3).for_each(|version| batch.put(&tree, &[version as u8], version, b"v", Attributes::default()));

@@ -188,7 +188,7 @@ impl Levels {
         match newest_input.filter(|_| to == 0 && !is_mutated(Mutation::OutputBecomesNewest)) {
             // The last output comes first, as in the manifest. Their key ranges do not overlap.
             Some(at) => {
-                drop(Arc::make_mut(&mut self.levels[0]).splice(at..at, outputs.iter().rev().cloned()))
+                drop(Arc::make_mut(&mut self.levels[0]).splice(at..at, outputs.iter().rev().cloned()));
             }
             None => outputs.iter().for_each(|table| self.add(to, Arc::clone(table))),
         }

@@ -150,7 +150,7 @@ impl Saves {
         let path = dir.join(taken_ms.to_string());
         match list(fs, &dir)?.first() {
             Some(entry) => {
-                fs.rename(&dir.join(&entry.name), &path).map_err(|error| failed("rename", &path, error))?
+                fs.rename(&dir.join(&entry.name), &path).map_err(|error| failed("rename", &path, error))?;
             }
             None => create_durably(fs, &dir).and_then(|()| write_whole(fs, &path, b""))?,
         }
