@@ -81,14 +81,23 @@ impl Batch {
 
     /// Deletes the whole tree up to a version, in constant time. Writes of this batch at the same version live.
     pub fn clear(&mut self, tree: &Tree, version: Version) {
-        self.add(tree, (Space::Clears, Kind::Clear), &[], version, &[], Attributes::default());
-        let index = self.tree_index(tree);
-        self.trees[index].clears = true;
+        self.add_clear(tree, Kind::Clear, version, 0);
+    }
+
+    /// Deletes everything below a version, in constant time. Unlike [`Batch::clear`], it keeps all
+    /// writes at that version, including those of earlier batches. Use it to apply a clear from a
+    /// [`Delta`](crate::Delta), which the tree may already have received together with its writes.
+    pub fn clear_below(&mut self, tree: &Tree, version: Version) {
+        self.add_clear(tree, Kind::Clear, version, record::CLEAR_BELOW_TAG);
     }
 
     /// Takes back a clear of this version.
     pub fn retract_clear(&mut self, tree: &Tree, version: Version) {
-        self.add(tree, (Space::Clears, Kind::Retract), &[], version, &[], Attributes::default());
+        self.add_clear(tree, Kind::Retract, version, 0);
+    }
+
+    fn add_clear(&mut self, tree: &Tree, kind: Kind, version: Version, tag: u8) {
+        self.add(tree, (Space::Clears, kind), &[], version, &[], Attributes { expires_at: None, tag });
         let index = self.tree_index(tree);
         self.trees[index].clears = true;
     }

@@ -15,6 +15,9 @@ const TAG: u8 = 0x20;
 const SAME_TREE: u8 = 0x40;
 const SAME_VERSION: u8 = 0x80;
 
+/// The tag of a clear that keeps all writes at its own version. Earlier builds ignore the tag.
+pub(crate) const CLEAR_BELOW_TAG: u8 = 1;
+
 /// One operation of a batch, borrowing from its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Operation<'a> {

@@ -6,7 +6,7 @@ use crate::batch::{Attributes, Batch};
 use crate::blob::BlobSet;
 use crate::error::{Error, Result};
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
-use crate::record::Operations;
+use crate::record::{CLEAR_BELOW_TAG, Operations};
 use crate::recovery::FORMAT_NEWEST;
 use crate::sst::{Access, Space, Table, TableIter};
 use crate::store::Store;
@@ -213,6 +213,7 @@ impl Saver<'_> {
             (Space::Data, Kind::Retract) => batch.retract(tree, key, version),
             (Space::Data, _) => batch.put(tree, key, version, value, attributes),
             (Space::Clears, Kind::Retract) => batch.retract_clear(tree, version),
+            (Space::Clears, _) if attributes.tag == CLEAR_BELOW_TAG => batch.clear_below(tree, version),
             (Space::Clears, _) => batch.clear(tree, version),
             (Space::Notes, Kind::Retract) => batch.retract_note(tree, version),
             (Space::Notes, _) => batch.note(tree, version, value),

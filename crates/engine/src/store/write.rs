@@ -6,7 +6,7 @@ use crate::cache::Writing;
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
-use crate::record::{Operation, Operations};
+use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
 use crate::sst::Head;
 use crate::tree::{TreeState, clear_payload};
 use crate::types::{Durability, Kind, Sequence, Space};
@@ -301,6 +301,8 @@ pub(super) fn insert_operation(
     let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;
     let head = Head { version, sequence, kind, late, expires_at, tag };
     if space == Space::Clears {
+        // No write has a sequence below zero, so such a clear deletes nothing at its own version.
+        let batch = if tag == CLEAR_BELOW_TAG { 0 } else { batch };
         let payload = if kind == Kind::Clear { &clear_payload(batch)[..] } else { &[] };
         let added = memtable.insert(space, &head, 0, key, payload);
         state.note_clear(&head, payload);

@@ -29,7 +29,7 @@ pub struct DeltaEntry {
 
 /// The changes of a tree between two versions, in key order, of a key the highest version first. Reads a fixed state, as a range does.
 ///
-/// Carry out [`Delta::clears`] first, then the entries, in any order: versions decide.
+/// Apply [`Delta::clears`] with [`Batch::clear_below`](crate::Batch::clear_below), and the entries in any order: versions decide.
 pub struct Delta {
     merge: Merge,
     view: Visibility,

@@ -67,6 +67,34 @@ fn from_the_log_and_from_tables() {
 }
 
 #[test]
+fn clear_below_keeps_earlier_writes_at_its_version() {
+    for flush_before_the_clear in [false, true] {
+        let dir = tempfile::tempdir().expect("a folder");
+        let expected = [("kept".to_owned(), "kept".to_owned())];
+        let store = open(dir.path());
+        let tree = store.tree("t", TreeSettings::default()).expect("a tree");
+        put(&store, &tree, "old", 4, "old");
+        put(&store, &tree, "kept", 5, "kept");
+        if flush_before_the_clear {
+            store.flush().expect("flushed");
+        }
+        let mut batch = Batch::new();
+        batch.clear_below(&tree, 5);
+        store.write(&batch, Durability::Written).expect("taken").wait().expect("written");
+        assert_eq!(all(&tree, Direction::Forward), expected);
+        drop((store, tree, batch));
+
+        let store = open(dir.path());
+        let tree = store.find_tree("t").expect("the tree is there");
+        assert_eq!(all(&tree, Direction::Forward), expected, "after reopening");
+        tree.set_floor(9).expect("raised");
+        store.flush().expect("flushed");
+        store.compact().expect("compacted");
+        assert_eq!(all(&tree, Direction::Forward), expected, "after compaction");
+    }
+}
+
+#[test]
 fn clears_notes_floors_and_names_come_back() {
     let dir = tempfile::tempdir().expect("a folder");
     for flush in [false, true] {

@@ -208,7 +208,9 @@ fn data_batch(
             continue;
         }
         let add = |change: Change<'_>| match change {
-            Change::Clear(version) if wanted(version) => batch.clear(tree, version),
+            // The replica may already hold the item that cleared. The item's writes must survive,
+            // because the transfer can be abandoned before it has sent them again.
+            Change::Clear(version) if wanted(version) => batch.clear_below(tree, version),
             Change::Entry(version, write) if wanted(version) => write.add_to(&mut batch, tree, version),
             _ => {}
         };
@@ -225,4 +227,34 @@ fn retire(store: &Store, base: &str, old: &Tree, new: &Tree) -> kvorum_engine::R
     }
     store.drop_tree(&old.name())?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transfer::chunk::PieceOut;
+    use kvorum_catalog::testing::store_on;
+    use kvorum_engine::fs::sim::SimFs;
+    use kvorum_engine::{Attributes, Direction, View};
+
+    /// The first piece of a delta repeated the clear of an item that the replica held. The transfer
+    /// was then abandoned, and the replica had lost what the item wrote after its clear.
+    #[test]
+    fn an_abandoned_delta_keeps_the_writes_of_an_item_that_cleared() {
+        let (store, tree) = store_on(&SimFs::new(1), TreeSettings::with_history());
+        let mut item = Batch::new();
+        item.put(&tree, b"before", 4, b"v", Attributes::default());
+        item.clear(&tree, 5);
+        item.put(&tree, b"with the clear", 5, b"v", Attributes::default());
+        store.write(&item, Durability::Synced).unwrap().wait().unwrap();
+
+        let mut piece = PieceOut::new();
+        piece.clears(&[5]);
+        let delta = (TransferKind::Delta, OpId::from_version(9));
+        take_data(&store, &tree, delta, &[(0, piece.finish(false))], &[]).unwrap();
+
+        let entries = tree.range(.., &View::newest(), Direction::Forward).unwrap();
+        let keys: Vec<Bytes> = entries.map(|entry| entry.unwrap().0).collect();
+        assert_eq!(keys, ["with the clear"]);
+    }
 }

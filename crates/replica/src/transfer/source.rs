@@ -177,8 +177,8 @@ impl Source {
         })?;
         let mut doubtful = doubtful.to_vec();
         doubtful.sort_unstable();
-        // A receiver that continues behind a position has them: sent again they would delete what
-        // came at their version.
+        // A receiver that continues from a cursor already has the clears. One of an earlier build
+        // would apply them again, and so delete the entries that it received at their versions.
         let clears = behind.is_none().then(|| delta.clears().to_vec());
         let sent = |entry: &DeltaEntry| {
             behind.and_then(<[u8]>::split_first_chunk::<8>).is_some_and(|(version, key)| {

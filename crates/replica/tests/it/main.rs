@@ -101,7 +101,7 @@ fn run_all(name: &str, seeds: &[u64], faults: Faults) -> Met {
     for seed in seeds {
         let of_run = std::panic::catch_unwind(|| run(*seed, faults));
         let of_run =
-            of_run.unwrap_or_else(|_| panic!("`SEED={seed} cargo test -p kvorum-node --test it {name}`"));
+            of_run.unwrap_or_else(|_| panic!("`SEED={seed} cargo test -p kvorum-replica --test it {name}`"));
         met.items += of_run.items;
         met.delta += of_run.delta;
         met.files += of_run.files;
