@@ -44,15 +44,12 @@ def until(what, seconds, condition, every=0.05):
 class Net:
     """A bridge with one network namespace for each node."""
 
-    # Names are used once: the kernel takes a deleted namespace apart, and what is in it, at some later moment.
-    COUNT = itertools.count()
+    # Successive networks get different names, because the kernel dismantles a deleted namespace asynchronously.
+    SLOTS = itertools.count(os.getpid() * 101)
 
     def __init__(self, nodes):
-        self.tag = f"kv{os.getpid() % 10000}{chr(ord('a') + next(Net.COUNT) % 26)}"
-        self.subnet = f"10.{200 + os.getpid() % 50}.{os.getpid() % 250}"
-        self.bridge = f"{self.tag}br"
         self.numbers = range(1, nodes + 1)
-        run("ip", "link", "add", self.bridge, "type", "bridge")
+        self.claim_slot()
         run("ip", "addr", "add", f"{self.subnet}.254/24", "dev", self.bridge)
         run("ip", "link", "set", self.bridge, "up")
         for number in self.numbers:
@@ -64,6 +61,19 @@ class Net:
             run("ip", "-n", space, "link", "set", "eth0", "up")
             run("ip", "-n", space, "link", "set", "lo", "up")
 
+    def claim_slot(self):
+        """Chooses unused names and an unused subnet. Creating the bridge claims them atomically."""
+        while True:
+            slot = next(Net.SLOTS) % (50 * 250)
+            self.tag, self.subnet = f"kv{slot}", f"10.{200 + slot // 250}.{slot % 250}"
+            self.bridge = f"{self.tag}br"
+            try:
+                run("ip", "link", "add", self.bridge, "type", "bridge")
+                return
+            except RuntimeError as error:
+                if "File exists" not in str(error):
+                    raise
+
     def space(self, number):
         return f"{self.tag}n{number}"
 
@@ -73,6 +83,10 @@ class Net:
     def cut(self, sender, receiver):
         """What `sender` sends reaches `receiver` no more; the other way stays open."""
         run("ip", "-n", self.space(sender), "neigh", "replace", self.address(receiver), "lladdr", NOWHERE, "nud", "permanent", "dev", "eth0")
+
+    def mend(self, sender, receiver):
+        """Undoes `cut`."""
+        run("ip", "-n", self.space(sender), "neigh", "del", self.address(receiver), "dev", "eth0", check=False)
 
     def part(self, left, right):
         """Two sides that do not hear each other. Clients hear both."""
@@ -85,13 +99,14 @@ class Net:
         for a in self.numbers:
             for b in self.numbers:
                 if a != b:
-                    run("ip", "-n", self.space(a), "neigh", "del", self.address(b), "dev", "eth0", check=False)
+                    self.mend(a, b)
 
     def close(self):
-        run("ip", "link", "del", self.bridge, check=False)
         for number in self.numbers:
             run("ip", "link", "del", f"{self.tag}v{number}", check=False)
             run("ip", "netns", "del", self.space(number), check=False)
+        # The bridge goes last, because deleting it releases the names.
+        run("ip", "link", "del", self.bridge, check=False)
 
 
 class Links:

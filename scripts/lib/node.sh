@@ -8,6 +8,20 @@ passed=0 failed=0
 # Not if KVORUM names a program.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }
 
+# require_network_namespaces: exits with 77 unless network namespaces and bridges can be created.
+require_network_namespaces() {
+  [ "$(id -u)" -eq 0 ] || { echo "NOT RUN: network namespaces and mounts need root"; exit 77; }
+  command -v ip >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq iproute2 >/dev/null; } || exit 1
+  local probe=kvprobe$$
+  if ! { ip netns add "$probe" && ip link add "$probe" type bridge && ip link del "$probe" && ip netns del "$probe"; } 2>/tmp/"$probe"; then
+    echo "NOT RUN: this machine gives out no network namespaces or bridges: $(cat /tmp/"$probe")"
+    ip netns del "$probe" 2>/dev/null
+    rm -f /tmp/"$probe"
+    exit 77
+  fi
+  rm -f /tmp/"$probe"
+}
+
 # node_start DATA FLAG…: starts a node; sets node_pid, resp_port, cluster_port (with --resp-cluster), http_port.
 node_start() {
   local data=$1 lines

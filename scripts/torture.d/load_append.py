@@ -1,0 +1,60 @@
+"""The workload that records list-append transactions for the history checker."""
+
+import time
+from typing import Any
+
+from client import Client
+from history import Lists, Outcome, Transaction, find_anomalies
+from resp import Command, Error, errors_in
+from workload import Workload
+
+TRANSACTIONS_PER_GROUP = 60
+
+
+def _keys(group: int) -> list[str]:
+    return [f"{{append{group}}}{letter}" for letter in "xyz"]
+
+
+def _outcome(replies: list[Any] | None) -> Outcome:
+    if replies is not None and not errors_in(replies):
+        return Outcome.COMMITTED
+    if replies is not None and isinstance(replies[-1], Error) and replies[-1].not_executed:
+        return Outcome.ABORTED
+    return Outcome.UNKNOWN
+
+
+class AppendWorkload(Workload):
+    """Transactions that append to and read lists, checked for strict serializability."""
+
+    name = "append"
+    thread_count = 3
+
+    def prepare(self, client: Client) -> None:
+        self._history: list[Transaction] = []
+
+    def _current_group(self) -> int:
+        # Moving on to new keys keeps the lists short and visits all shards.
+        return len(self._history) // TRANSACTIONS_PER_GROUP
+
+    def step(self, client: Client, index: int) -> None:
+        keys = client.rng.choices(_keys(self._current_group()), k=client.rng.randint(1, 4))
+        values = [client.unique() if client.rng.random() < 0.5 else None for _ in keys]
+        commands: list[Command] = [["RPUSH", key, value] if value else ["LRANGE", key, 0, -1] for key, value in zip(keys, values)]
+        start = time.monotonic()
+        replies = client.attempt(["MULTI"], *commands, ["EXEC"])
+        transaction = Transaction(client.unique(), start, time.monotonic(), _outcome(replies))
+        transaction.appends = [(key, value) for key, value in zip(keys, values) if value]
+        if replies and transaction.outcome is Outcome.COMMITTED:
+            transaction.reads = [(key, reply) for key, value, reply in zip(keys, values, replies[-1]) if not value]
+        self._history.append(transaction)
+
+    def check(self, client: Client) -> None:
+        final: Lists = {}
+        for group in range(self._current_group() + 1):
+            reads: list[Command] = [["LRANGE", key, 0, -1] for key in _keys(group)]
+            final.update(zip(_keys(group), client.retry(["MULTI"], *reads, ["EXEC"])))
+        anomalies = find_anomalies(self._history, final)
+        for anomaly in anomalies:
+            self.violation(anomaly)
+        if anomalies:
+            (self.cluster.directory / "append-history.txt").write_text("\n".join(map(repr, [*self._history, final])))

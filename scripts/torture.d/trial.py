@@ -1,0 +1,95 @@
+"""Runs one seed: starts a cluster, injects faults under load, and checks the recovery."""
+
+import shutil
+import signal
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from cluster import Cluster
+from faults import Fault
+from health import await_clean, await_whole
+from logs import check_logs
+from node import Program
+from report import Report
+from schedule import Schedule
+from workload import Workload
+
+INTERRUPTS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+
+
+@dataclass(frozen=True)
+class Settings:
+    program: Program
+    nodes: int
+    seconds: float
+    bound: float
+    faults: list[Fault]
+    workloads: list[type[Workload]]
+
+
+class Interrupts:
+    """Turns the first signal into a halt of the current seed, so that no signal can interrupt the cleanup."""
+
+    def __init__(self) -> None:
+        self.received: int | None = None
+        self.report: Report | None = None
+        for number in INTERRUPTS:
+            signal.signal(number, self._handle)
+
+    def _handle(self, number: int, frame: object) -> None:
+        self.received = number
+        if self.report:
+            self.report.halted.set()
+
+
+def run_seed(settings: Settings, seed: int, interrupts: Interrupts) -> bool:
+    """Returns whether the seed had no violation."""
+    directory = Path(tempfile.mkdtemp(prefix=f"kvorum-torture-{seed}-"))
+    report = interrupts.report = Report(directory / "torture.txt")
+    report.note(f"seed {seed}: {settings.nodes} nodes in {directory}")
+    schedule = Schedule(seed, settings.faults)
+    cluster = Cluster(settings.program, directory, report, settings.nodes, settings.bound)
+    try:
+        report.spawn("seed", lambda: _exercise(cluster, settings, schedule, seed))
+        report.halted.wait()
+    finally:
+        cluster.close()
+    check_logs(directory, schedule.allowed_events, report)
+    if report.violations:
+        report.note(f"seed {seed} FAILED with {dict(report.violations)}; logs and data are kept in {directory}")
+        return False
+    report.note(f"seed {seed} {'was interrupted' if interrupts.received else 'passed'}")
+    shutil.rmtree(directory)
+    return True
+
+
+def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: int) -> None:
+    report = cluster.report
+    cluster.found(1 if schedule.founding else settings.nodes)
+    report.spawn("supervisor", cluster.supervise)
+    await_whole(cluster)
+    workloads = [kind(cluster, seed) for kind in settings.workloads]
+    for workload in workloads:
+        workload.start()
+    schedule.run(cluster, settings.seconds)
+
+    report.note("the faults have ended")
+    await_whole(cluster)
+    for workload in workloads:
+        workload.stopping.set()
+    _await_threads(cluster, workloads, "pending requests complete")
+    await_clean(cluster)
+    report.note("the cluster is healthy")
+    for workload in workloads:
+        workload.start_check()
+    _await_threads(cluster, workloads, "the final reads complete")
+    report.halted.set()
+
+
+def _await_threads(cluster: Cluster, workloads: list[Workload], goal: str) -> None:
+    def obstacle() -> str | None:
+        running = [thread.name for workload in workloads for thread in workload.threads if thread.is_alive()]
+        return f"waiting for {', '.join(running)}" if running else None
+
+    cluster.report.wait_until(goal, cluster.bound, obstacle, every=0.1)
