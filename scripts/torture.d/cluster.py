@@ -116,8 +116,7 @@ class Cluster:
                     other.bootstrap = self.peers_flag()
             return
         last_line = node.log.read_text(errors="replace").strip().rpartition("\n")[2]
-        self.report.violation("exit", f"{node.name} ended with status {status}: {last_line}")
-        self.report.halted.set()
+        self.report.fail("exit", f"{node.name} ended with status {status}: {last_line}")
 
     def close(self) -> None:
         self.report.halted.set()

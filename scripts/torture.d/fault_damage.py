@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
@@ -9,6 +10,7 @@ from cluster import Cluster
 from fault_transient import killed, paused, stopped
 from health import await_whole
 from node import Node
+from resp import Connection
 
 SEGMENT_HEADER_BYTES = 4096
 
@@ -45,6 +47,10 @@ def rollback(cluster: Cluster, rng: Random) -> None:
 def flip(cluster: Cluster, rng: Random) -> None:
     """Flips one bit in a table file."""
     node = rng.choice(cluster.nodes)
+    if not any(node.data.glob("tables/*.sst")):
+        # A checkpoint flushes the memtables.
+        with suppress(OSError), closing(Connection(node.address)) as connection:
+            connection.pipeline(["SAVE"])
     with stopped(cluster, node):
         tables = sorted(path for path in node.data.glob("tables/*.sst") if path.stat().st_size)
         if not tables:
@@ -63,7 +69,10 @@ def truncate(cluster: Cluster, rng: Random) -> None:
     """Kills a node and truncates the newest segment of its log."""
     node = rng.choice(cluster.nodes)
     with killed(cluster, [node]):
-        segment = max(filter(_has_header, node.data.glob("wal/*.wal")))
+        segment = max(filter(_has_header, node.data.glob("wal/*.wal")), default=None)
+        if segment is None:
+            cluster.report.note(f"truncate {node.name}: skipped, because its log is empty")
+            return
         used = len(segment.read_bytes().rstrip(b"\0"))
         # A segment without its header cannot be told from an unused one.
         length = SEGMENT_HEADER_BYTES + int(rng.random() * max(0, used - SEGMENT_HEADER_BYTES))

@@ -46,4 +46,4 @@ class BankWorkload(Workload):
         reply = client.retry(["MGET", *ACCOUNTS])
         balances, total = [int(balance or 0) for balance in reply], OPENING_BALANCE * len(ACCOUNTS)
         if sum(balances) != total or min(balances) < 0:
-            self.violation(f"{client.node.name} returned the balances {reply}, which must be positive and total {total}")
+            self.violation(f"{client.node.name} returned the balances {reply}, which must not be negative and must total {total}")

@@ -72,15 +72,16 @@ class AbandonedWorkload(Workload):
     """A job that is pushed after its blocked consumer has disconnected stays in the queue."""
 
     name = "abandoned"
-    thread_count = 12
-    pause = (0.05, 0.5)
+    # The threads mostly sleep. Many are needed for some consumers to arrive at the start of a failover.
+    thread_count = 40
+    pause = (0.01, 0.5)
 
     def prepare(self, client: Client) -> None:
         self._queues: list[AbandonedQueue] = []
 
     def step(self, client: Client, index: int) -> None:
         key, node, connected = client.unique(), client.any_node(), time.monotonic()
-        patience = client.rng.uniform(0, 1)
+        patience = client.rng.uniform(0, client.rng.choice([0.05, 0.05, 2]))
         with suppress(OSError), closing(Connection(node.address)) as consumer:
             consumer.send(["BRPOP", key, 0])
             self.report.sleep(patience)

@@ -2,6 +2,7 @@
 
 import time
 from contextlib import closing
+from dataclasses import dataclass
 
 from client import Client
 from node import Node
@@ -10,6 +11,13 @@ from workload import Workload
 
 REVOCATION_SECONDS = 20
 PASSWORD = "torture-password"
+
+
+@dataclass(frozen=True)
+class Deletion:
+    user: str
+    time: float
+    description: str
 
 
 def _is_served(node: Node, user: str) -> bool:
@@ -28,7 +36,7 @@ class UserWorkload(Workload):
     pause = (0.3, 0.8)
 
     def prepare(self, client: Client) -> None:
-        self._deletions: list[tuple[str, float]] = []
+        self._deletions: list[Deletion] = []
 
     def step(self, client: Client, index: int) -> None:
         if index == 0:
@@ -42,16 +50,16 @@ class UserWorkload(Workload):
         # The creation is not retried, because a delayed attempt could legally undo the deletion.
         if client.succeed(["ACL", "SETUSER", user, "on", f">{PASSWORD}", "~*", "+@all"]):
             self.report.sleep(lifetime)
-            client.retry(["ACL", "DELUSER", user])
-            self._deletions.append((user, time.monotonic()))
+            reply = client.retry(["ACL", "DELUSER", user])
+            self._deletions.append(Deletion(user, time.monotonic(), f"ACL DELUSER at {client.node.name} returned {reply}"))
 
-    def _overdue(self) -> list[str]:
-        return [user for user, deleted in self._deletions if time.monotonic() - deleted > REVOCATION_SECONDS]
+    def _overdue(self) -> list[Deletion]:
+        return [deletion for deletion in self._deletions if time.monotonic() - deletion.time > REVOCATION_SECONDS]
 
-    def _probe(self, node: Node, users: list[str]) -> None:
-        for user in users:
-            if _is_served(node, user):
-                self.violation(f"{node.name} serves {user} more than {REVOCATION_SECONDS} s after its deletion")
+    def _probe(self, node: Node, deletions: list[Deletion]) -> None:
+        for deletion in deletions:
+            if _is_served(node, deletion.user):
+                self.violation(f"{node.name} serves {deletion.user} more than {REVOCATION_SECONDS} s after {deletion.description}")
 
     def check(self, client: Client) -> None:
         for node in self.cluster.nodes:

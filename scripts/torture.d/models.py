@@ -225,7 +225,7 @@ class SortedSetModel(Model):
 
 class StreamModel(Model):
     def add(self, number: int) -> Expectation:
-        # An entry is added singly, so a large stream reaches its size through long values.
+        # XADD adds one entry, so the batch size sets the length of its value instead.
         entry, fields = f"{next(self._serials)}-1", ["field", self.fresh() * number]
         self.items[entry] = fields
         return Expectation(["XADD", self.key, entry, *fields], entry)

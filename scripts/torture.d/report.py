@@ -46,6 +46,12 @@ class Report:
             self.violations[source] += 1
             self.note(f"VIOLATION {source}: {text}", quiet=self.violations[source] > PRINTED_PER_SOURCE)
 
+    def fail(self, source: str, text: str) -> None:
+        """Reports a violation after which the seed cannot continue."""
+        # Halting comes first, so that the cleanup also runs if the output is closed.
+        self.halted.set()
+        self.violation(source, text)
+
     def sleep(self, seconds: float) -> None:
         if self.halted.wait(seconds):
             raise Halted
@@ -65,11 +71,9 @@ class Report:
         except Halted:
             pass
         except Stuck as stuck:
-            self.violation("stuck", str(stuck))
-            self.halted.set()
+            self.fail("stuck", str(stuck))
         except Exception:
-            self.violation("tool", f"{name} failed: {traceback.format_exc()}")
-            self.halted.set()
+            self.fail("tool", f"{name} failed: {traceback.format_exc()}")
 
     def spawn(self, name: str, action: Callable[[], None]) -> threading.Thread:
         thread = threading.Thread(target=self.guard, args=(name, action), name=name, daemon=True)

@@ -45,7 +45,8 @@ class Schedule:
 
     def _rounds(self) -> Iterator[list[Injection]]:
         rng = self._rng
-        yield [Injection(fault, 0, rng.random()) for fault in self.founding]
+        for fault in self.founding:
+            yield [Injection(fault, 0, rng.random())]
         while True:
             injections = []
             if self._major and (not self._transient or rng.random() < 0.45):

@@ -15,8 +15,6 @@ from report import Report
 from schedule import Schedule
 from workload import Workload
 
-INTERRUPTS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
-
 
 @dataclass(frozen=True)
 class Settings:
@@ -29,30 +27,28 @@ class Settings:
 
 
 class Interrupts:
-    """Turns the first signal into a halt of the current seed, so that no signal can interrupt the cleanup."""
+    """Records signals instead of raising exceptions, so that none can interrupt the cleanup."""
 
     def __init__(self) -> None:
         self.received: int | None = None
-        self.report: Report | None = None
-        for number in INTERRUPTS:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, self._handle)
 
     def _handle(self, number: int, frame: object) -> None:
         self.received = number
-        if self.report:
-            self.report.halted.set()
 
 
 def run_seed(settings: Settings, seed: int, interrupts: Interrupts) -> bool:
     """Returns whether the seed had no violation."""
     directory = Path(tempfile.mkdtemp(prefix=f"kvorum-torture-{seed}-"))
-    report = interrupts.report = Report(directory / "torture.txt")
+    report = Report(directory / "torture.txt")
     report.note(f"seed {seed}: {settings.nodes} nodes in {directory}")
     schedule = Schedule(seed, settings.faults)
     cluster = Cluster(settings.program, directory, report, settings.nodes, settings.bound)
     try:
         report.spawn("seed", lambda: _exercise(cluster, settings, schedule, seed))
-        report.halted.wait()
+        while not (report.halted.wait(0.1) or interrupts.received):
+            pass
     finally:
         cluster.close()
     check_logs(directory, schedule.allowed_events, report)
