@@ -132,6 +132,7 @@ mod closed;
 mod codec;
 mod compaction;
 mod counters;
+mod damage;
 mod error;
 #[cfg(test)]
 mod fixtures;

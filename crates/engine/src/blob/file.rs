@@ -114,6 +114,7 @@ impl Drop for BlobStore {
     fn drop(&mut self) {
         self.files.cache.forget(self.key);
         if self.removed.load(Relaxed) {
+            self.files.cache.damaged.forget(&self.path());
             self.files.graveyard.bury(&self.path());
         }
     }
@@ -160,6 +161,6 @@ impl BlobSet {
                 pointer.file
             ))
         })?;
-        file.read(&pointer, key, version, access)
+        file.files.cache.damaged.watch(file.read(&pointer, key, version, access))
     }
 }

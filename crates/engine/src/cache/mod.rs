@@ -75,6 +75,8 @@ struct Hits(AtomicU64);
 
 /// The caches of a store, shared by all its trees and threads.
 pub(crate) struct Cache {
+    /// Kept here because every reader of a file has the cache.
+    pub(crate) damaged: crate::damage::DamagedFiles,
     settings: CacheSettings,
     blocks: QuickCache<(u64, u64), Cached, ByBytes>,
     handles: QuickCache<u64, Arc<dyn File>>,
@@ -107,6 +109,7 @@ impl Cache {
     pub(crate) fn new(settings: CacheSettings) -> Cache {
         let items = (settings.bytes_max / BLOCK_BYTES_TYPICAL).max(64) as usize;
         Cache {
+            damaged: Default::default(),
             settings,
             blocks: QuickCache::with_weighter(items, settings.bytes_max, ByBytes),
             handles: QuickCache::new(settings.open_files_max.max(1)),

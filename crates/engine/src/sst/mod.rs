@@ -25,7 +25,7 @@ pub(crate) use meta::{BlobPointer, TableMeta};
 #[cfg(test)]
 pub(crate) use properties::BlobUse;
 pub(crate) use properties::{LateBits, Properties};
-pub(crate) use table::{Access, Looked, Lookup, Table, hash_file};
+pub(crate) use table::{Access, Looked, Lookup, Table, hash_file, hash_file_paced};
 pub(crate) use writer::{TableOptions, TableWriter};
 
 /// Number of spaces: each has blocks and an index of its own.

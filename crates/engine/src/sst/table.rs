@@ -190,7 +190,7 @@ impl Table {
         }
         let mut stored = vec![0; handle.stored_bytes as usize];
         match access {
-            Access::Wait => read_exact(&*self.file()?, &self.path, &mut stored, handle.offset)?,
+            Access::Wait => self.read_stretch(&mut stored, handle.offset)?,
             Access::Cached => {
                 let Some(file) = self.cache.handle_if_open(self.key) else { return Ok(None) };
                 let read = file.read_cached_at(&mut stored, handle.offset);
@@ -218,12 +218,13 @@ impl Table {
 
     /// For iterators: reads a stretch of the file, past the cache.
     pub(super) fn read_stretch(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        read_exact(&*self.file()?, &self.path, buffer, offset)
+        self.cache.damaged.watch(self.file().and_then(|file| read_exact(&*file, &self.path, buffer, offset)))
     }
 
     /// Checks and unpacks a block that was read from `offset`.
     pub(super) fn decode(&self, stored: Vec<u8>, offset: u64) -> Result<Block> {
-        let raw = open_block(&self.path, self.meta.properties.id, offset, stored)?;
+        let raw =
+            self.cache.damaged.watch(open_block(&self.path, self.meta.properties.id, offset, stored))?;
         Block::new(raw).map_err(|e| self.malformed(offset, e))
     }
 
@@ -232,12 +233,8 @@ impl Table {
     }
 
     pub(super) fn malformed(&self, block: u64, what: Malformed) -> Error {
-        Error::damaged(
-            &self.path,
-            block,
-            what.expected,
-            format!("other bytes at {} of the unpacked block", what.at),
-        )
+        let found = format!("other bytes at {} of the unpacked block", what.at);
+        self.cache.damaged.note(Error::damaged(&self.path, block, what.expected, found))
     }
 
     /// The payload as the rest of the engine takes it: blob pointers with their file's id.
@@ -264,7 +261,8 @@ impl Table {
             return Ok(());
         }
         let expected = format!("{} bytes with hash {:032x}", self.meta.file_bytes, self.meta.hash);
-        Err(Error::damaged(&self.path, 0, expected, format!("{len} bytes with hash {hash:032x}")))
+        let found = format!("{len} bytes with hash {hash:032x}");
+        Err(self.cache.damaged.note(Error::damaged(&self.path, 0, expected, found)))
     }
 }
 
@@ -362,17 +360,29 @@ fn read_exact(file: &dyn File, path: &Path, buffer: &mut [u8], offset: u64) -> R
 
 /// Length and hash of a whole file.
 pub(crate) fn hash_file(file: &dyn File, path: &Path) -> Result<(u64, u128)> {
+    Ok(hash_file_paced(file, path, &mut |_| ControlFlow::Continue(()))?.unwrap_or_default())
+}
+
+/// As [`hash_file`], and calls `pace` with the length of each read. `None` if that has stopped it.
+pub(crate) fn hash_file_paced(
+    file: &dyn File,
+    path: &Path,
+    pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+) -> Result<Option<(u64, u128)>> {
     let mut hasher = FileHasher::new();
     let mut buffer = vec![0; FILE_READ_BYTES];
     let mut offset = 0;
     loop {
         let read = match file.read_at(&mut buffer, offset) {
-            Ok(0) => return Ok((offset, hasher.finish())),
+            Ok(0) => return Ok(Some((offset, hasher.finish()))),
             Ok(read) => read,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
             Err(e) => return Err(Error::io("read", path, e)),
         };
         hasher.update(buffer.get(..read).unwrap_or_default());
         offset += read as u64;
+        if pace(read as u64).is_break() {
+            return Ok(None);
+        }
     }
 }

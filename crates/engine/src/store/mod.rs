@@ -3,6 +3,7 @@
 mod checkpoint;
 mod format;
 mod replay;
+mod scrub;
 mod shared;
 mod trees;
 mod verify;

@@ -32,7 +32,8 @@ impl Tree {
     /// is among it: [`Tree::ingest`] takes a ceiling.
     ///
     /// # Errors
-    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Invalid` if there is something in the folder.
+    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Invalid` if there is something in the folder; `Damaged` if a
+    /// file does not match its checksum.
     pub fn export(&self, dir: impl AsRef<Path>) -> Result<Exported> {
         let (dir, shared) = (dir.as_ref(), &self.shared);
         shared.check_open()?;
@@ -44,6 +45,17 @@ impl Tree {
             .versions
             .read(|state| (self.state.sources.load_full(), state.trees.get(&self.state.id).cloned()));
         let record = record.ok_or_else(|| Error::Invalid(format!("tree {} was dropped", self.state.id)))?;
+        // The receiver computes new checksums, so damage that is passed on would never be found.
+        for table in pin.levels.tables() {
+            table.table()?.verify_hash()?;
+        }
+        for blob in record.blobs.values() {
+            shared
+                .files
+                .cache
+                .damaged
+                .watch(blob.verify(&*shared.parts.fs, &shared.files.blob_path(blob.id)))?;
+        }
         let mut exported = Exported { files: Vec::new(), largest_version: 0 };
         for table in pin.levels.tables() {
             let to = dir.join(format!("{:012}.sst", table.id()));

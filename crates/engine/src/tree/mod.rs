@@ -34,6 +34,11 @@ pub struct Tree {
 }
 
 impl Tree {
+    /// The damage that has been found in a file of this tree, if any. It costs one atomic load in an undamaged store.
+    pub fn damage(&self) -> Option<crate::Error> {
+        self.shared.damage_of(&self.state)
+    }
+
     pub(crate) fn new(shared: Arc<Shared>, state: Arc<TreeState>) -> Tree {
         Tree { shared, state }
     }

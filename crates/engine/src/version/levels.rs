@@ -97,7 +97,8 @@ impl TableFile {
             return Ok(table);
         }
         let table =
-            Table::open(Arc::clone(&self.files.fs), &self.path(), self.meta.clone(), &self.files.cache)?;
+            Table::open(Arc::clone(&self.files.fs), &self.path(), self.meta.clone(), &self.files.cache);
+        let table = self.files.cache.damaged.watch(table)?;
         Ok(self.open.get_or_init(|| table))
     }
 
@@ -117,6 +118,7 @@ impl Drop for TableFile {
         if self.removed.load(Relaxed) {
             // Closed first: its blocks leave the cache.
             self.open.take();
+            self.files.cache.damaged.forget(&self.path());
             self.files.graveyard.bury(&self.path());
         }
     }

@@ -6,6 +6,7 @@ use kvorum_engine::{
     Attributes, Batch, Checked, Direction, Durability, Error, FoundKind, Parts, Result, Settings, Store,
     SystemClock, Tree, TreeSettings, View,
 };
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -256,4 +257,41 @@ fn check_finds_what_reading_everything_finds_and_salvage_saves_the_rest() {
         found * stride > 200 && saved * stride > 100,
         "{found} found, of {saved} more than half was saved"
     );
+}
+
+/// The small store, opened after one bit of the largest file in `folder` was flipped.
+fn with_a_flipped_bit(folder: &str) -> Store {
+    let fs = small_store();
+    let files = fs.files().into_iter().filter(|(path, _)| path.starts_with(Path::new(STORE).join(folder)));
+    let (path, _) = files.max_by_key(|(_, bytes)| *bytes).expect("a file");
+    fs.damage(&path, 40, 8).expect("the file is long enough");
+    open(&fs).expect("it opens")
+}
+
+/// Damage was found only by the read of a client, and was then forgotten.
+#[test]
+fn a_scrub_finds_damage_that_no_read_has_met() {
+    let sound = open(&small_store()).expect("it opens");
+    sound.scrub(&mut |_| ControlFlow::Continue(()));
+    assert!(sound.damage().is_empty());
+    for folder in ["tables", "blobs"] {
+        let store = with_a_flipped_bit(folder);
+        assert!(store.damage().is_empty());
+        store.scrub(&mut |_| ControlFlow::Continue(()));
+        let [(tree, Error::Damaged { .. })] = &store.damage()[..] else { panic!("{:?}", store.damage()) };
+        assert!(store.find_tree(tree).expect("a tree").damage().is_some());
+    }
+}
+
+/// An export computed new checksums of the damaged bytes, so a new replica accepted them.
+#[test]
+fn a_damaged_file_is_not_exported() {
+    for folder in ["tables", "blobs"] {
+        let store = with_a_flipped_bit(folder);
+        let export =
+            |name: &str| store.find_tree(name).expect("a tree").export(Path::new("/export").join(name));
+        let failures: Vec<Error> =
+            ["one", "other"].into_iter().filter_map(|name| export(name).err()).collect();
+        assert!(matches!(failures[..], [Error::Damaged { .. }]), "{folder}: {failures:?}");
+    }
 }

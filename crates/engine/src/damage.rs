@@ -1,0 +1,69 @@
+//! The files in which reads have found damage. A failed read tells only its own caller; this record
+//! lets the owner of the store report the damage and replace the tree.
+
+use crate::error::{Error, Result};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The most files that are recorded. Damage in others is recorded when it is found again.
+const FILES_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct DamagedFiles {
+    /// Lets a store without damage answer without the lock.
+    has_any: AtomicBool,
+    first_errors: Mutex<BTreeMap<PathBuf, Error>>,
+}
+
+impl DamagedFiles {
+    /// Records the error if it means that a file is damaged, and returns it.
+    pub(crate) fn note(&self, error: Error) -> Error {
+        let path = match &error {
+            Error::Damaged { path, .. } => path,
+            // Other errors, such as too many open files, say nothing about the file.
+            Error::Io { path, source, .. }
+                if source.kind() == ErrorKind::NotFound || is_device_error(source) =>
+            {
+                path
+            }
+            _ => return error,
+        };
+        let mut files = self.first_errors.lock();
+        if files.len() < FILES_MAX {
+            files.entry(path.clone()).or_insert_with(|| error.clone());
+            self.has_any.store(true, Relaxed);
+        }
+        error
+    }
+
+    /// [`DamagedFiles::note`] for a result.
+    pub(crate) fn watch<T>(&self, result: Result<T>) -> Result<T> {
+        result.map_err(|error| self.note(error))
+    }
+
+    /// Forgets a file that has been deleted, or has been read again without an error.
+    pub(crate) fn forget(&self, path: &Path) {
+        if !self.is_empty() {
+            let mut files = self.first_errors.lock();
+            files.remove(path);
+            self.has_any.store(!files.is_empty(), Relaxed);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has_any.load(Relaxed)
+    }
+
+    /// The first error of the first of these files that is damaged.
+    pub(crate) fn among(&self, mut paths: impl Iterator<Item = PathBuf>) -> Option<Error> {
+        let files = self.first_errors.lock();
+        paths.find_map(|path| files.get(&path).cloned())
+    }
+}
+
+fn is_device_error(error: &std::io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+}

@@ -1,0 +1,98 @@
+//! Finds damaged files before a reader does, and says which trees have any.
+
+use super::{Shared, Store};
+use crate::error::{Error, Result};
+use crate::sst::hash_file_paced;
+use crate::tree::TreeState;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
+
+/// A table or blob file as the manifest describes it.
+struct Described {
+    path: PathBuf,
+    bytes: u64,
+    hash: u128,
+}
+
+impl Store {
+    /// Reads all tables and blob files and compares them with the checksums that they were written
+    /// with. What it finds is reported by [`Store::damage`] and [`Tree::damage`](crate::Tree::damage).
+    ///
+    /// `pace` is called with the number of bytes after each read of at most 1 MiB. It may wait, or end the scrub.
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) {
+        let shared = &self.shared;
+        let trees: Vec<_> = shared.tree_states().iter().map(Arc::downgrade).collect();
+        for tree in trees {
+            // Files are not pinned, because a slow scrub would keep compaction from freeing them.
+            let files = tree.upgrade().map(|tree| shared.files_of(&tree)).unwrap_or_default();
+            for file in files {
+                let checked = shared.check_file(&file, pace);
+                if shared.closed.load(Acquire) || matches!(checked, Ok(ControlFlow::Break(()))) {
+                    return;
+                }
+                let is_live =
+                    |tree: Arc<TreeState>| shared.files_of(&tree).iter().any(|live| live.path == file.path);
+                match checked {
+                    Ok(_) => shared.files.cache.damaged.forget(&file.path),
+                    Err(error) if tree.upgrade().is_some_and(is_live) => {
+                        drop(shared.files.cache.damaged.note(error))
+                    }
+                    Err(_) => {}
+                }
+            }
+        }
+    }
+
+    /// The trees in whose files a read, a compaction or a scrub has found damage since the store was opened, by name.
+    pub fn damage(&self) -> Vec<(Arc<str>, Error)> {
+        let shared = &self.shared;
+        if shared.files.cache.damaged.is_empty() {
+            return Vec::new();
+        }
+        let of_tree = |tree: &Arc<TreeState>| Some((Arc::clone(&tree.name.read()), shared.damage_of(tree)?));
+        shared.tree_states().iter().filter_map(of_tree).collect()
+    }
+}
+
+impl Shared {
+    pub(crate) fn damage_of(&self, tree: &TreeState) -> Option<Error> {
+        let damaged = &self.files.cache.damaged;
+        if damaged.is_empty() {
+            None
+        } else {
+            damaged.among(self.files_of(tree).into_iter().map(|file| file.path))
+        }
+    }
+
+    fn files_of(&self, tree: &TreeState) -> Vec<Described> {
+        let sources = tree.sources.load_full();
+        let tables =
+            sources.levels.tables().map(|table| (table.path(), table.meta.file_bytes, table.meta.hash));
+        let blobs = sources
+            .blobs
+            .iter()
+            .map(|blob| (self.files.blob_path(blob.meta.id), blob.meta.file_bytes, blob.meta.hash));
+        tables.chain(blobs).map(|(path, bytes, hash)| Described { path, bytes, hash }).collect()
+    }
+
+    fn check_file(
+        &self,
+        file: &Described,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>> {
+        let Described { path, bytes, hash } = file;
+        let open = self.parts.fs.open(path, false).map_err(|error| Error::io("open", path, error))?;
+        match hash_file_paced(&*open, path, pace)? {
+            None => Ok(ControlFlow::Break(())),
+            Some(found) if found == (*bytes, *hash) => Ok(ControlFlow::Continue(())),
+            Some((found_bytes, found_hash)) => Err(Error::damaged(
+                path,
+                0,
+                format!("{bytes} bytes with hash {hash:032x}"),
+                format!("{found_bytes} bytes with hash {found_hash:032x}"),
+            )),
+        }
+    }
+}
