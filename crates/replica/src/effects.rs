@@ -45,8 +45,8 @@ impl ShardReplica {
                 out.done.push((token, Done::ReadHere { applied, keys }));
             }
             Effect::ReadAtLeader { token, leader } => out.done.push((token, Done::AtLeader(leader))),
-            Effect::ReadPiece { transfer, number, way, want, cursor, .. } => {
-                self.read_piece(transfer, number, way, want, &cursor);
+            Effect::ReadPiece { transfer, to, number, way, want, cursor } => {
+                self.read_piece(now, (transfer, to), number, way, want, &cursor);
             }
             Effect::EndServing { transfer } => self.sources.end(transfer),
             Effect::Ingest { transfer, number, way, ceiling } => {

@@ -56,6 +56,7 @@ pub use propose::Draft;
 pub use recovery::ReplicaParts;
 pub use replica::ShardReplica;
 pub use status::{ReplicaRole, ReplicaStatus};
+pub use transfer::Sending;
 pub use wire::ShardMessage;
 pub use write_set::{WriteSet, key_hash};
 

@@ -145,6 +145,8 @@ pub struct Outbox {
     pub deposed: bool,
     /// The replica's data is in another tree from now on.
     pub tree: Option<Tree>,
+    /// The replica has refused an epoch that lacks committed writes, of which this is the last.
+    pub forgotten: Option<OpId>,
     /// The store refused a record: the replica is halted, as if crashed, until it is opened again.
     pub halted: Option<kvorum_engine::Error>,
 }
@@ -158,6 +160,7 @@ impl Outbox {
             && self.reports.is_empty()
             && self.alarms.is_empty()
             && self.written.is_none()
+            && self.forgotten.is_none()
             && self.halted.is_none()
     }
 

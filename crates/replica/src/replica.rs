@@ -144,6 +144,17 @@ impl ShardReplica {
                 }
                 Attachment::Piece(payload)
             }
+            Message::Adopt(adopt) => {
+                // Every epoch begins with all that was committed before it, unless disks were rolled back.
+                let applied = self.replica.applied().op;
+                let is_current =
+                    adopt.promise.epoch >= self.promised() && adopt.promise.epoch > applied.epoch();
+                if is_current && applied > adopt.basis_end {
+                    out.forgotten = Some(applied);
+                    return;
+                }
+                Attachment::Nothing
+            }
             _ => Attachment::Nothing,
         };
         self.feed(now, Input::Message { from, message }, beside, out);

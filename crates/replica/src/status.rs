@@ -112,6 +112,16 @@ impl ShardReplica {
         self.halted.is_none() && self.replica.is_behind()
     }
 
+    /// Whether it has dropped its data, and counts in no majority until it has it again.
+    pub fn is_rebuilding(&self) -> bool {
+        self.replica.replica_state() != kvorum_sync::ReplicaState::Complete
+    }
+
+    /// The progress of the transfers that it is sending.
+    pub fn transfers(&self) -> impl Iterator<Item = crate::transfer::Sending> {
+        self.sources.progress()
+    }
+
     /// Whether it needs no tick until the next input.
     pub fn is_idle(&self) -> bool {
         self.halted.is_some()

@@ -24,7 +24,7 @@ pub(crate) struct AdoptionProgress {
     /// How it came.
     way: Option<TransferKind>,
     staged: BTreeSet<OpId>,
-    incoming: Vec<Incoming>,
+    pub(crate) incoming: Vec<Incoming>,
 }
 
 impl AdoptionProgress {

@@ -42,6 +42,8 @@ pub(crate) struct Core {
     pub(crate) gc_floor: OpId,
     asked: Option<Moment>,
     pub(crate) transfers: u64,
+    /// Sources that were given up for their silence since the last complete transfer. Each doubles the timeouts.
+    pub(crate) transfer_backoff: u32,
 }
 
 impl Core {
@@ -68,6 +70,7 @@ impl Core {
             gc_floor: OpId::ZERO,
             asked: None,
             transfers: 0,
+            transfer_backoff: 0,
         }
     }
 
@@ -212,6 +215,7 @@ impl Core {
     /// newest versions at the source are there, and what came as files may lack tombstones that the
     /// source had purged.
     pub(crate) fn shipped(&mut self, way: TransferKind, upto: OpId) {
+        self.transfer_backoff = 0;
         if way != TransferKind::Items {
             self.floor = self.floor.max(upto);
         }

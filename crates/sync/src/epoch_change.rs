@@ -31,12 +31,25 @@ impl Replica {
             self.core.ask(now, Ask::StaleEpoch, epoch, out);
             return;
         }
+        if !self.core.counts() && membership.everyone() == [self.core.id] {
+            self.give_up_rebuilding(out);
+        }
         if !self.core.counts() || !membership.new.contains(self.core.id) {
             self.core.ask(now, Ask::Rebuilding, epoch, out);
             return;
         }
         self.follow(promise, out);
         self.role = Role::Manager(Box::new(Manager::begin(&self.core, now, membership, out)));
+    }
+
+    /// A recovery has made this replica the only member, so there is no source left. It continues
+    /// with the log that it has adopted, or empty if it has adopted none.
+    fn give_up_rebuilding(&mut self, out: &mut Effects) {
+        self.abandon(out);
+        if self.core.log.epoch == Epoch::ZERO {
+            self.core.rebuild(out);
+        }
+        self.core.set_replica_state(ReplicaState::Complete, out);
     }
 
     /// Promises to follow a higher manager: whatever this replica was, it is no more.
@@ -241,6 +254,14 @@ impl Replica {
         if let Some(outrun) = self.filling.take_if(|filling| filling.1.op <= applied) {
             out.push(Effect::DropTransfer { transfer: outrun.0.id });
             self.core.say_hello(self.core.promise.manager, out);
+        }
+    }
+
+    pub(crate) fn preparing(&mut self, transfer: TransferId) {
+        let adopting = self.adopting.iter_mut().flat_map(|adopting| &mut adopting.incoming);
+        let mut all = adopting.chain(self.filling.iter_mut().map(|filling| &mut filling.0));
+        if let Some(incoming) = all.find(|incoming| incoming.id == transfer) {
+            incoming.preparing(&self.core);
         }
     }
 

@@ -111,6 +111,11 @@ pub enum Message {
         /// The transfer.
         transfer: TransferId,
     },
+    /// The source has the request, and is still reading the next piece.
+    Preparing {
+        /// The transfer.
+        transfer: TransferId,
+    },
     /// Leader → member: do you still follow me? Numbered, so that a late answer counts for its own round only.
     Ping {
         /// The epoch.

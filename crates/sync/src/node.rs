@@ -232,6 +232,7 @@ impl Replica {
             }
             Message::Fetch(fetch) => self.servings.fetch(&self.core, now, from, *fetch, out),
             Message::Piece(piece) => self.piece(now, &piece, out),
+            Message::Preparing { transfer } => self.preparing(transfer),
             Message::CannotServe { transfer } => self.cannot_serve(now, transfer, out),
             message => self.epoch_message(now, from, message, out),
         }
@@ -424,6 +425,10 @@ impl Replica {
     }
 
     fn peer(&mut self, now: Moment, store: StoreId, reachable: bool, out: &mut Effects) {
+        if !reachable {
+            // The silence of a source now has another explanation than its speed.
+            self.core.transfer_backoff = 0;
+        }
         match &mut self.role {
             Role::Leader(leader) => leader.peer_reachable(now, store, reachable, out),
             Role::Manager(_) => {}

@@ -167,6 +167,7 @@ fn in_epoch(message: &Message, f: &mut Formatter<'_>) -> fmt::Result {
             let items = List(&piece.items);
             write!(f, "piece t{} #{} {:?} {items}{end}", piece.transfer.number, piece.number, piece.way)
         }
+        Message::Preparing { transfer } => write!(f, "preparing t{}", transfer.number),
         Message::CannotServe { transfer } => write!(f, "cannot-serve t{}", transfer.number),
         Message::Ping { epoch, round } => write!(f, "ping {epoch} round {round}"),
         Message::Pong { epoch, round } => write!(f, "pong {epoch} round {round}"),

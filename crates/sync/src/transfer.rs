@@ -23,6 +23,12 @@ use crate::types::{Epoch, Moment, OpId, StoreId, TransferId};
 
 /// Repetitions to one source before the next one is asked.
 const TRIES_MAX: u32 = 3;
+/// How often a source may answer that it is still reading one piece. Its disk may hang.
+const PREPARING_MAX: u32 = 300;
+/// Both limits double with each source that is given up, at most so often.
+const BACKOFF_MAX: u32 = 6;
+/// The pause between repetitions doubles at most so often, to stay below the source's timeout.
+const PAUSE_BACKOFF_MAX: u32 = 2;
 
 /// A transfer into this replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,6 +46,8 @@ pub(crate) struct Incoming {
     last: Option<u64>,
     last_heard: Moment,
     tries: u32,
+    /// How often the source has answered that it is reading the next piece.
+    preparing: u32,
     /// Every source was tried in vain: a newer target may be served where this one no longer can.
     pub(crate) exhausted: bool,
     /// Items that came complete, and doubtful ones that the source confirmed.
@@ -75,6 +83,7 @@ impl Incoming {
             last: None,
             last_heard: now,
             tries: 0,
+            preparing: 0,
             exhausted: false,
             items: Vec::new(),
             confirmed: Vec::new(),
@@ -119,7 +128,7 @@ impl Incoming {
             return;
         }
         self.last_heard = now;
-        self.tries = 0;
+        (self.tries, self.preparing) = (0, 0);
         self.next += 1;
         self.way = piece.way;
         (self.serving, self.cursor) = (serving, cursor.into());
@@ -152,17 +161,25 @@ impl Incoming {
         false
     }
 
+    /// The source is working on the next piece.
+    pub(crate) fn preparing(&mut self, core: &Core) {
+        self.preparing += 1;
+        if self.preparing < PREPARING_MAX << core.transfer_backoff {
+            self.tries = 0;
+        }
+    }
+
     /// Repeats what may be lost, and turns to the next source when this one stays silent.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
-        if now.micros_since(self.last_heard) < core.config.resend_micros
-            || self.last.is_some()
-            || self.ingested < self.next
-        {
+        let pause_micros = core.config.resend_micros << core.transfer_backoff.min(PAUSE_BACKOFF_MAX);
+        if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
             return;
         }
         self.last_heard = now;
-        self.tries += 1;
-        if self.tries >= TRIES_MAX {
+        // While this replica's own disk is the delay, the request only keeps the source from giving up.
+        self.tries += u32::from(self.ingested == self.next);
+        if self.tries >= TRIES_MAX << core.transfer_backoff {
+            core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
             self.next_source(core, now, out);
         } else {
             self.fetch(core, out);
@@ -174,6 +191,7 @@ impl Incoming {
         core.transfers += 1;
         self.id = TransferId { nonce: core.nonce, number: core.transfers };
         self.source += 1;
+        self.preparing = 0;
         (self.next, self.ingested, self.last, self.tries, self.last_heard) = (0, 0, None, 0, now);
         if self.source < self.sources.len() {
             self.fetch(core, out);
@@ -198,6 +216,8 @@ struct Serving {
     cursor: Arc<[u8]>,
     next: u64,
     credit: u64,
+    /// The number of pieces that have been read.
+    read: u64,
     last: Option<u64>,
     last_heard: Moment,
 }
@@ -263,11 +283,15 @@ impl Servings {
             if fetch.credit <= serving.credit {
                 // No progress since: pieces from `next` on were lost, or are still in flight; the receiver drops repeated ones.
                 serving.next = serving.next.min(fetch.next);
+                if serving.read <= fetch.next {
+                    out.send(from, Message::Preparing { transfer: fetch.transfer });
+                }
             }
             serving.credit = serving.credit.max(fetch.credit);
             serving.read_on(out);
             return;
         }
+        self.end_abandoned(from, &fetch, out);
         let full = self.list.len() >= core.config.transfers_served_max;
         let Some(way) = Self::way(core, &fetch.want).filter(|_| !full && fetch.next == 0) else {
             out.send(from, Message::CannotServe { transfer: fetch.transfer });
@@ -284,11 +308,25 @@ impl Servings {
             cursor: ServingId::split(&fetch.cursor).1.into(),
             next: 0,
             credit: fetch.credit,
+            read: 0,
             last: None,
             last_heard: now,
         };
         serving.read_on(out);
         self.list.push(serving);
+    }
+
+    /// A receiver has one transfer of final data at a time, so a new one means that it has given up the earlier ones.
+    fn end_abandoned(&mut self, from: StoreId, fetch: &Fetch, out: &mut Effects) {
+        let is_final = |want: &Want| matches!(want, Want::Final { .. });
+        let is_earlier =
+            |id: TransferId| id.nonce == fetch.transfer.nonce && id.number < fetch.transfer.number;
+        let is_abandoned = |serving: &mut Serving| {
+            serving.to == from && is_final(&fetch.want) && is_final(&serving.want) && is_earlier(serving.id)
+        };
+        self.list
+            .extract_if(.., is_abandoned)
+            .for_each(|serving| out.push(Effect::EndServing { transfer: serving.id }));
     }
 
     /// The driver's answers.
@@ -298,6 +336,7 @@ impl Servings {
                 let Some(serving) = self.list.iter_mut().find(|serving| serving.id == transfer) else {
                     return;
                 };
+                serving.read = serving.read.max(number + 1);
                 if end.is_some() {
                     serving.last = Some(number);
                 }
@@ -318,8 +357,10 @@ impl Servings {
 
     /// Drops transfers whose receiver is silent: it is done, or it will ask again.
     pub(crate) fn tick(&mut self, core: &Core, now: Moment, out: &mut Effects) {
-        let time_limit = core.config.resend_micros.saturating_mul(10);
         self.list.retain(|serving| {
+            // An unfinished transfer of files would have to start again, so it survives a longer stall.
+            let is_costly = serving.way == TransferKind::Files && serving.last.is_none();
+            let time_limit = core.config.resend_micros.saturating_mul(if is_costly { 100 } else { 10 });
             let alive = now.micros_since(serving.last_heard) < time_limit;
             if !alive {
                 out.push(Effect::EndServing { transfer: serving.id });

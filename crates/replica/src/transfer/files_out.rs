@@ -25,7 +25,8 @@ pub(super) struct FilesOut {
 impl FilesOut {
     /// Links the files of the tree into `dir`. Blocks.
     pub(super) fn export(fs: &Arc<dyn Fs>, tree: &Tree, dir: &Path) -> Result<FilesOut> {
-        let files = tree.export(dir)?.files;
+        // If the removal fails too, the next start removes the folder.
+        let files = tree.export(dir).inspect_err(|_| drop(remove_folder(&**fs, dir)))?.files;
         let (fs, dir) = (Arc::clone(fs), dir.to_owned());
         let hasher = disk::Hasher::new();
         Ok(FilesOut { fs, dir, files, at: 0, open: None, offset: 0, hasher, listed: false })

@@ -15,6 +15,7 @@ pub(super) use chunk::check as check_piece;
 pub(super) use chunk::one_of_each;
 pub(super) use receive::{ReceiveJob, Received};
 pub(super) use receiver::{Receiver, Work};
+pub use sender::Sending;
 pub(super) use sender::Sources;
 pub(super) use source::{ReadPiece, Source, SourceFailed};
 

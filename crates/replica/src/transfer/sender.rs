@@ -6,6 +6,8 @@ use crate::outbox::Outbox;
 use bytes::Bytes;
 use kvorum_sync::{OpId, TransferId};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// Pieces kept of a transfer. A receiver asks again for none that is further back than its credit.
 pub(super) const PIECES_KEPT: usize = 16;
@@ -18,7 +20,24 @@ pub(crate) struct Sources {
     ended: Vec<Source>,
 }
 
+/// The progress of a transfer out of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sending {
+    /// The receiver.
+    pub to: kvorum_sync::StoreId,
+    /// When it began.
+    pub began: kvorum_sync::Moment,
+    /// Bytes sent so far.
+    pub sent_bytes: u64,
+    /// The size of the replica when the transfer began.
+    pub total_bytes: u64,
+}
+
 pub(super) struct Serving {
+    /// `None` for a few single items, and after the last piece.
+    pub(super) progress: Option<Sending>,
+    /// Tells a job that waits in the queue not to read.
+    pub(super) abandoned: Arc<AtomicBool>,
     /// None while a job uses it.
     pub(super) source: Option<Box<Source>>,
     pub(super) needs: OpId,
@@ -40,6 +59,10 @@ impl Sources {
         self.serving.len()
     }
 
+    pub(crate) fn progress(&self) -> impl Iterator<Item = Sending> {
+        self.serving.values().filter(|serving| !serving.ended).filter_map(|serving| serving.progress)
+    }
+
     /// What a piece carries.
     pub(crate) fn piece(&self, transfer: TransferId, number: u64) -> Bytes {
         let kept = self.serving.get(&transfer).and_then(|serving| serving.kept(number));
@@ -54,6 +77,7 @@ impl Sources {
     pub(crate) fn end(&mut self, transfer: TransferId) {
         let Some(serving) = self.serving.get_mut(&transfer) else { return };
         serving.ended = true;
+        serving.abandoned.store(true, Relaxed);
         if serving.source.is_some()
             && let Some(source) = self.serving.remove(&transfer).and_then(|serving| serving.source)
         {

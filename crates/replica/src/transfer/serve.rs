@@ -14,7 +14,8 @@ impl ShardReplica {
     /// A receiver wants a piece.
     pub(crate) fn read_piece(
         &mut self,
-        transfer: TransferId,
+        now: Moment,
+        (transfer, to): (TransferId, kvorum_sync::StoreId),
         number: u64,
         way: TransferKind,
         want: Want,
@@ -31,7 +32,16 @@ impl ShardReplica {
                 self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
                 return;
             }
+            let stats = self.tree.stats();
+            let total_bytes = stats.memtable_bytes + stats.table_bytes + stats.blob_bytes;
             let serving = Serving {
+                progress: (way != TransferKind::Items).then_some(super::Sending {
+                    to,
+                    began: now,
+                    sent_bytes: 0,
+                    total_bytes,
+                }),
+                abandoned: Arc::clone(&source.abandoned),
                 source: Some(Box::new(source)),
                 needs,
                 wanted: VecDeque::new(),
@@ -70,6 +80,11 @@ impl ShardReplica {
             Ok(piece) => {
                 let number = serving.read;
                 serving.read += 1;
+                serving.progress = serving.progress.filter(|_| !piece.last);
+                serving
+                    .progress
+                    .iter_mut()
+                    .for_each(|progress| progress.sent_bytes += piece.payload.len() as u64);
                 serving.wanted.retain(|wanted| *wanted > number && !piece.last);
                 if serving.pieces.len() == PIECES_KEPT {
                     serving.pieces.pop_front();
@@ -125,7 +140,14 @@ mod tests {
         let (mut replica, transfer) = (replica(), TransferId { nonce: 2, number: 1 });
         let ask = |replica: &mut ShardReplica, number| {
             let want = Want::Final { since: OpId::ZERO, upto: OpId::ZERO, doubtful: Vec::new() };
-            replica.read_piece(transfer, number, TransferKind::Delta, want, &Arc::from([]));
+            replica.read_piece(
+                Moment::default(),
+                (transfer, kvorum_sync::StoreId(2)),
+                number,
+                TransferKind::Delta,
+                want,
+                &Arc::from([]),
+            );
             replica.again.pop_front().map(|(input, _)| input)
         };
         assert!(ask(&mut replica, 0).is_none(), "it is to be read");

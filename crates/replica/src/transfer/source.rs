@@ -11,6 +11,7 @@ use kvorum_sync::{OpId, TransferKind, Want};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A piece as the source's member sends it.
 #[derive(Debug, Clone)]
@@ -39,6 +40,7 @@ impl SourceFailed {
 
 /// Goes into a job to read, and comes back with the piece.
 pub(crate) struct Source {
+    pub(super) abandoned: Arc<AtomicBool>,
     fs: Arc<dyn Fs>,
     tree: Tree,
     snapshot: Snapshot,
@@ -78,6 +80,7 @@ impl Source {
         piece_bytes: usize,
     ) -> Source {
         Source {
+            abandoned: Arc::default(),
             fs: Arc::clone(fs),
             tree: tree.clone(),
             snapshot: store.snapshot(),
@@ -103,6 +106,9 @@ impl Source {
 
     /// Reads the next piece. Blocks.
     pub(crate) fn read(&mut self) -> Result<ReadPiece, SourceFailed> {
+        if self.abandoned.load(Relaxed) {
+            return Err(SourceFailed::of("the receiver has given it up"));
+        }
         if let State::Fresh(cursor) = &self.state {
             let cursor = Arc::clone(cursor);
             self.begin(&cursor)?;

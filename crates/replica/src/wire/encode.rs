@@ -67,6 +67,7 @@ fn rare(out: &mut Vec<u8>, message: &Message) {
         }
         Message::Fetch(fetch) => put_fetch(out, fetch),
         Message::Piece(piece) => put_piece(out, piece),
+        Message::Preparing { transfer } => put_preparing(out, *transfer),
         Message::CannotServe { transfer } => {
             out.push(kind::CANNOT_SERVE);
             put_transfer(out, *transfer);
@@ -251,6 +252,14 @@ fn put_fetch(out: &mut Vec<u8>, fetch: &Fetch) {
     put_varint(out, fetch.next);
     put_varint(out, fetch.credit);
     put_counted(out, &fetch.cursor);
+}
+
+/// Encoded as an empty piece whose number no receiver expects, which earlier releases ignore.
+fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
+    let (epoch, number, way) = (Epoch::ZERO, super::PREPARING, kvorum_sync::TransferKind::Items);
+    put_piece(out, &Piece { transfer, epoch, number, way, items: Vec::new(), cursor: [].into(), end: None });
+    // The payload: its flags, and no items.
+    out.push(0);
 }
 
 fn put_piece(out: &mut Vec<u8>, piece: &Piece) {

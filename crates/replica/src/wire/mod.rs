@@ -20,6 +20,9 @@ use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_sync::Message;
 
+/// The number of a piece that stands for [`Message::Preparing`].
+const PREPARING: u64 = u64::MAX;
+
 /// Bytes of the length before each message of a frame.
 const LENGTH_BYTES: usize = 4;
 
@@ -118,6 +121,12 @@ pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     let mut reader = Reader::new(body);
     let shard = ShardId { namespace: reader.u16("a namespace")?, index: reader.u16("a place")? };
     let message = decode::message(&mut reader)?;
+    if let Message::Piece(piece) = &message
+        && piece.number == PREPARING
+    {
+        let message = Message::Preparing { transfer: piece.transfer };
+        return Ok((shard, ShardMessage { message, payload: Bytes::new() }));
+    }
     let payload = match message {
         Message::Write { .. } | Message::Piece(_) => reader.bytes(reader.left(), "what is beside it")?,
         _ => {

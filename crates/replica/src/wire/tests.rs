@@ -78,3 +78,12 @@ fn a_list_that_is_longer_than_the_message_is_refused_before_memory_is_allocated(
     put_varint(&mut bytes, u64::MAX);
     assert_eq!(decode(&bytes.into()), Err("items"));
 }
+
+#[test]
+fn preparing_is_sent_as_a_piece_that_earlier_releases_ignore() {
+    let transfer = kvorum_sync::TransferId { nonce: 3, number: 4 };
+    let message = ShardMessage { message: Message::Preparing { transfer }, payload: Bytes::new() };
+    let bytes = bytes_of(&message);
+    assert_eq!(bytes[4], kind::PIECE);
+    assert_eq!(decode(&bytes), Ok((shard_id(7), message)));
+}

@@ -10,5 +10,6 @@ mod named;
 mod random;
 mod rebuilt;
 mod rules;
+mod slow_transfers;
 mod status;
 mod store;
