@@ -64,6 +64,9 @@ pub enum Error {
     /// The store could not be read or opened: the message names file, offset, what was expected and what was found.
     #[error("{0}")]
     Storage(String),
+    /// The store cannot be opened, because it is damaged or was rolled back.
+    #[error("{0}")]
+    Unusable(String),
 }
 
 impl Error {
@@ -84,7 +87,7 @@ impl Error {
             | Error::NoNode(_)
             | Error::NotNow(_)
             | Error::NeedsStrong => format!("ERR {self}"),
-            Error::Storage(_) => format!("ERR storage: {self}"),
+            Error::Storage(_) | Error::Unusable(_) => format!("ERR storage: {self}"),
         }
     }
 
@@ -98,7 +101,7 @@ impl Error {
         let cause = match self {
             Error::TooLarge(_) => Cause::TooLarge,
             Error::DiskFull(_) | Error::NamespaceFull(_) => Cause::DiskFull,
-            Error::Storage(_) => Cause::Storage,
+            Error::Storage(_) | Error::Unusable(_) => Cause::Storage,
             _ => Cause::Coded,
         };
         ErrorReply::new(self.resp()).because_of(cause)

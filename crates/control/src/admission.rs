@@ -11,6 +11,7 @@
 //! may lack what the store acknowledged after the copy was made: it waits long, unless it was made
 //! after a clean shutdown.
 
+use crate::decommission::name_of;
 use crate::detector::HEARTBEAT_EVERY_MICROS;
 use crate::lives::Lives;
 use crate::map::Map;
@@ -48,6 +49,8 @@ pub(super) struct Admission<'a> {
     /// Where this node is reached.
     pub(super) peer: &'a str,
     pub(super) lives: &'a Lives,
+    /// The last durable sequence of the store when it was opened.
+    pub(super) synced: u64,
     /// The map that the store has.
     pub(super) map: &'a Map,
     /// An operator says that this folder takes the place of the first one.
@@ -67,10 +70,17 @@ pub(super) enum Verdict {
     InUse(String),
     /// Another folder has been registered since.
     Overtaken,
+    /// The node of this name has seen the store with data that it no longer has.
+    RolledBack(String),
 }
 
+/// The error of a start on a data directory that is older than what the node has acknowledged.
+#[derive(Debug, thiserror::Error)]
+#[error("the data directory was rolled back: {0} has seen this node with later writes")]
+pub struct RolledBack(pub(super) String);
+
 impl Admission<'_> {
-    /// Asks until it is clear. Answers why the node must not start: [`Verdict::InUse`] or [`Verdict::Overtaken`].
+    /// Asks until it is clear. Answers why the node must not start: any verdict but `Enter` and `Wait`.
     pub(super) async fn ask(&self) -> Result<(), Verdict> {
         let addresses = self.addresses();
         if addresses.is_empty() {
@@ -123,7 +133,7 @@ impl Admission<'_> {
 
     /// Judges the answers of a round, `waited` microseconds after the first question.
     pub(super) fn judge(&self, answers: &[Usage], waited: u64) -> Verdict {
-        if answers.iter().any(|answer| answer.is_overtaken) {
+        if answers.iter().any(|answer| answer.is_overtaken && self.lives.is_recent(answer.epoch)) {
             return Verdict::Overtaken;
         }
         for answer in answers {
@@ -136,7 +146,11 @@ impl Admission<'_> {
                 return Verdict::Wait("a node with this store was heard a moment ago".to_owned());
             }
         }
-        if self.lives.is_copy { self.judge_copy(answers, waited) } else { Verdict::Enter }
+        let verdict = if self.lives.is_copy { self.judge_copy(answers, waited) } else { Verdict::Enter };
+        match answers.iter().find(|answer| answer.synced > self.synced) {
+            Some(witness) if verdict == Verdict::Enter => Verdict::RolledBack(name_of(self.map, witness.by)),
+            _ => verdict,
+        }
     }
 
     /// The first folder may be started again while no node is reachable that could report it as in

@@ -43,7 +43,7 @@ fn says(by: u64, heard: Option<(u64, bool)>) -> Usage {
         silent_micros,
         is_connected,
     });
-    Usage { by: StoreId(by), is_overtaken: false, heard }
+    Usage { heard, ..Usage::unknown(StoreId(by)) }
 }
 
 /// What a store among three voters does after a while, by these answers.
@@ -59,6 +59,7 @@ fn judged(lives: &Lives, answers: &[Usage], waited: u64) -> Verdict {
         ..Map::default()
     };
     let admission = Admission {
+        synced: 0,
         me: ME,
         peer: "n1:1",
         lives,

@@ -55,6 +55,8 @@ pub enum Bootstrap {
     Peers(Vec<(String, String)>),
     /// Into the cluster of which this address is a node. It has no data.
     Join(String),
+    /// Into the cluster of these addresses, in place of a store that was set aside. It never founds a cluster.
+    Rejoin(Vec<String>),
 }
 
 impl Bootstrap {
@@ -64,6 +66,7 @@ impl Bootstrap {
             Bootstrap::Alone => Vec::new(),
             Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
             Bootstrap::Join(address) => vec![address.clone()],
+            Bootstrap::Rejoin(addresses) => addresses.clone(),
         }
     }
 }
@@ -120,7 +123,7 @@ impl Inner {
                 let told = others.map(|(_, address)| address);
                 let given = match bootstrap {
                     Bootstrap::Join(address) => Some(address),
-                    Bootstrap::Alone | Bootstrap::Peers(_) => None,
+                    Bootstrap::Alone | Bootstrap::Peers(_) | Bootstrap::Rejoin(_) => None,
                 };
                 let addresses: Vec<String> = given.into_iter().chain(told).collect();
                 return self.join(&addresses).await;
@@ -132,6 +135,7 @@ impl Inner {
                 }
                 Bootstrap::Peers(peers) => self.meet(&peers).await,
                 Bootstrap::Join(address) => self.join(&[address]).await,
+                Bootstrap::Rejoin(addresses) => self.join(&addresses).await,
             }
         };
         tokio::select! {

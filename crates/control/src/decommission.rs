@@ -112,8 +112,9 @@ pub(crate) fn lost_with(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
             |members: &&Vec<StoreId>| members.iter().filter(|member| view.is_alive(**member)).count();
         if lists.iter().any(|members| members.len() > 1 && remain(&members) <= members.len() / 2) {
             return Err(format!(
-                "`{}` has shards whose other copies are no majority without `{name}`: they would never be led again. Start the nodes that are down first",
-                namespace.name
+                "`{}` has shards whose other copies are no majority without `{name}`: they would never be led again. Start the nodes that are down. If they are lost too: kvorum cluster recover --dry-run {}",
+                namespace.name,
+                unreachable(map, view)
             ));
         }
         if alone > 0 {
@@ -132,7 +133,16 @@ fn has_control(map: &Map, view: &View) -> Result<(), String> {
         return Ok(());
     }
     let voters = names(map, map.voters.iter().copied());
-    Err(format!("the control plane has no majority: start those that are down of {voters}"))
+    Err(format!(
+        "the control plane has no majority: start those that are down of {voters}. If they are lost for good: kvorum cluster recover --dry-run {}",
+        unreachable(map, view)
+    ))
+}
+
+/// The names of the nodes that are not heard, as arguments of a command.
+fn unreachable(map: &Map, view: &View) -> String {
+    let stores = map.addresses().into_iter().map(|(store, _)| store);
+    names(map, stores.filter(|store| !view.is_alive(*store))).replace(", ", " ")
 }
 
 /// Namespaces that may hold something. Available ones are used without the map being told.

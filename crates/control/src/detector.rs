@@ -3,6 +3,7 @@
 use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
 use crate::map::{Map, NodeState, ShardId};
+use crate::replica_report::ReplicaReport;
 use kvorum_catalog::problem::Problem;
 use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,9 @@ pub(crate) const DEAD_AFTER_MICROS: u64 = 900_000;
 
 /// Longer than this between two looks, and it was this node that stood still, not the others.
 const STALL_MICROS: u64 = 350_000;
+
+/// A link counts as broken after this long. Nodes notice a start or a death at slightly different times.
+const LINK_BROKEN_AFTER_MICROS: u64 = 3_000_000;
 
 /// What is known of one node.
 #[derive(Debug)]
@@ -37,6 +41,9 @@ struct Heard {
     knows_users: bool,
     protocol: u16,
     knows_max_size: bool,
+    zone: String,
+    synced: u64,
+    replicas: ReplicaReport,
 }
 
 /// The heartbeats that came in. Times are microseconds of one clock.
@@ -46,6 +53,8 @@ pub(crate) struct Detector {
     /// When a node was first looked for that was never heard.
     awaited: BTreeMap<StoreId, u64>,
     looked: u64,
+    /// Pairs of running nodes of which one does not hear the other, and since when.
+    silent_links: BTreeMap<(StoreId, StoreId), u64>,
 }
 
 /// What one node looks like to people.
@@ -59,6 +68,9 @@ pub(crate) struct Liveness {
     pub map_version: u64,
     /// What is wrong with it, by its own word.
     pub problems: Vec<Problem>,
+    pub zone: String,
+    /// The last durable sequence of its store.
+    pub synced: u64,
 }
 
 /// What the planner goes by: the heartbeats as of one moment.
@@ -89,6 +101,12 @@ pub(crate) struct View {
     pub ready: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
     /// What nodes that are being removed have of available namespaces.
     pub remaining: BTreeMap<StoreId, Remaining>,
+    /// The zones of the nodes that have one, dead nodes included.
+    pub zones: BTreeMap<StoreId, String>,
+    /// The reports of living nodes about their replicas, unless they are empty.
+    pub replicas: BTreeMap<StoreId, ReplicaReport>,
+    /// Pairs of running nodes of which one has not heard the other for a while, the lower store first.
+    pub broken_links: BTreeSet<(StoreId, StoreId)>,
 }
 
 impl View {
@@ -100,6 +118,50 @@ impl View {
     /// Whether a node is known to be silent for too long.
     pub(crate) fn is_dead(&self, store: StoreId) -> bool {
         self.dead.contains_key(&store)
+    }
+
+    /// Whether a node is heard by this one, or by a node that this one hears.
+    pub(crate) fn is_running(&self, store: StoreId) -> bool {
+        self.is_alive(store) || self.hears.values().any(|heard| heard.contains(&store))
+    }
+
+    /// How long a node has been dead; 0 if another node still hears it.
+    pub(crate) fn silent_micros(&self, store: StoreId) -> u64 {
+        let since = self.dead.get(&store).filter(|_| !self.is_running(store));
+        since.map_or(0, |since| self.now.saturating_sub(*since))
+    }
+
+    /// Whether some running node cannot reach this one.
+    pub(crate) fn has_broken_link(&self, store: StoreId) -> bool {
+        self.broken_links.iter().any(|(one, other)| *one == store || *other == store)
+    }
+
+    /// How many of `others` share the zone of `store`. A node without a zone shares none.
+    pub(crate) fn in_same_zone(&self, store: StoreId, others: &[StoreId]) -> usize {
+        let Some(zone) = self.zones.get(&store) else { return 0 };
+        others.iter().filter(|other| **other != store && self.zones.get(other) == Some(zone)).count()
+    }
+
+    pub(crate) fn is_rebuilding(&self, shard: ShardId, store: StoreId) -> bool {
+        self.replicas.get(&store).is_some_and(|report| report.rebuilding.contains(&shard))
+    }
+
+    pub(crate) fn is_receiving(&self, shard: ShardId, store: StoreId) -> bool {
+        self.replicas.get(&store).is_some_and(|report| report.receiving.contains(&shard))
+    }
+
+    pub(crate) fn is_damaged(&self, shard: ShardId, store: StoreId) -> bool {
+        self.replicas.get(&store).is_some_and(|report| report.damaged.contains(&shard))
+    }
+
+    /// Whether a replica is neither damaged nor being rebuilt.
+    pub(crate) fn is_sound(&self, shard: ShardId, store: StoreId) -> bool {
+        !self.is_damaged(shard, store) && !self.is_rebuilding(shard, store)
+    }
+
+    /// The nodes that some leader reports as not caught up.
+    pub(crate) fn lagging(&self) -> BTreeSet<StoreId> {
+        self.replicas.values().flat_map(|report| &report.lagging).copied().collect()
     }
 
     /// Whether a living node hears another one.
@@ -138,6 +200,9 @@ impl Detector {
             knows_users: heartbeat.knows_users,
             protocol: heartbeat.protocol.max(1),
             knows_max_size: heartbeat.knows_max_size,
+            zone: heartbeat.zone,
+            synced: heartbeat.synced,
+            replicas: heartbeat.replicas,
         };
         self.nodes.insert(from, heard);
         self.awaited.remove(&from);
@@ -161,6 +226,27 @@ impl Detector {
                 self.awaited.entry(*store).or_insert(now);
             }
         }
+        let silent = self.find_silent_links(map, now);
+        self.silent_links = silent
+            .into_iter()
+            .map(|link| (link, self.silent_links.get(&link).copied().unwrap_or(now)))
+            .collect();
+    }
+
+    fn find_silent_links(&self, map: &Map, now: u64) -> BTreeSet<(StoreId, StoreId)> {
+        let alive: Vec<_> = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now)).collect();
+        if alive.iter().all(|(_, heard)| heard.hears.len() == alive.len()) {
+            return BTreeSet::new();
+        }
+        let heard = alive.iter().flat_map(|(store, heard)| heard.hears.iter().chain([*store]));
+        let running: BTreeSet<StoreId> =
+            heard.copied().filter(|store| map.state(*store) != NodeState::Left).collect();
+        let mut links = BTreeSet::new();
+        for (&listener, heard) in alive {
+            let unheard = running.difference(&heard.hears).filter(|speaker| **speaker != listener);
+            links.extend(unheard.map(|speaker| (listener.min(*speaker), listener.max(*speaker))));
+        }
+        links
     }
 
     /// Whether a node is heard.
@@ -194,6 +280,8 @@ impl Detector {
             halted: heard.is_some_and(|heard| heard.halted),
             map_version: heard.map_or(0, |heard| heard.map_version),
             problems: heard.map(|heard| heard.problems.clone()).unwrap_or_default(),
+            zone: heard.map(|heard| heard.zone.clone()).unwrap_or_default(),
+            synced: heard.map_or(0, |heard| heard.synced),
         }
     }
 
@@ -225,7 +313,12 @@ impl Detector {
                 view.dead.insert(store, at);
             }
         }
+        let is_lasting = |(_, since): &(_, &u64)| now.saturating_sub(**since) >= LINK_BROKEN_AFTER_MICROS;
+        view.broken_links = self.silent_links.iter().filter(is_lasting).map(|(link, _)| *link).collect();
         for (&store, heard) in &self.nodes {
+            if !heard.zone.is_empty() {
+                view.zones.insert(store, heard.zone.clone());
+            }
             if !self.is_alive(store, now) {
                 view.dead.insert(store, heard.last);
                 continue;
@@ -237,6 +330,9 @@ impl Detector {
                 view.halted.insert(store);
             }
             view.remaining.extend(heard.remaining.clone().map(|remaining| (store, remaining)));
+            if !heard.replicas.is_empty() {
+                view.replicas.insert(store, heard.replicas.clone());
+            }
             if heard.behind {
                 view.behind.insert(store);
             }
@@ -263,7 +359,11 @@ impl View {
             Report::LearnerReady { shard, epoch, store } => {
                 self.ready.entry(shard).or_default().insert(store, epoch);
             }
-            Report::StoreState { .. } | Report::Remaining(_) | Report::Behind(_) | Report::Problems(_) => {}
+            Report::StoreState { .. }
+            | Report::Remaining(_)
+            | Report::Behind(_)
+            | Report::Problems(_)
+            | Report::Replicas(_) => {}
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Starts the control plane and keeps it going: heartbeats, the leader's rounds, peers of the transport. It decides nothing.
 
 use super::{Control, ControlParts, Inner, eviction};
-use crate::admission::{Admission, Verdict};
+use crate::admission::{Admission, RolledBack, Verdict};
 use crate::bootstrap::{Arrival, Bootstrap, Joined};
 use crate::change::Change;
 use crate::clocks::Own;
@@ -9,7 +9,7 @@ use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS, View};
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
 use crate::log_store::LogStore;
-use crate::log_tree::{FOUNDING, LogTree};
+use crate::log_tree::{DIVERGED, FOUNDING, LogTree};
 use crate::map::{Map, NodeRow, NodeState};
 use crate::message::encode;
 use crate::network::Network;
@@ -54,29 +54,38 @@ struct Opened {
     machine: StateMachine,
     joined: Option<Joined>,
     lives: Lives,
+    /// The map at the end of the log.
+    map: Map,
+    diverged: bool,
 }
 
-fn open(store: &kvorum_engine::Store, boot: u64, maps: watch::Sender<Arc<Map>>) -> io::Result<Opened> {
+fn open(
+    store: &kvorum_engine::Store,
+    me: StoreId,
+    boot: u64,
+    maps: watch::Sender<Arc<Map>>,
+) -> io::Result<Opened> {
     let log_tree = Arc::new(LogTree::open(store)?);
-    Ok(Opened {
-        log: LogStore::open(log_tree.clone())?,
-        machine: StateMachine::open(log_tree.clone(), maps)?,
-        joined: log_tree.get_json(FOUNDING)?,
-        lives: Lives::read(&log_tree, store.path(), boot)?,
-        log_tree,
-    })
+    let log = LogStore::open(log_tree.clone())?;
+    let machine = StateMachine::open(log_tree.clone(), maps)?;
+    let map = machine.map_after(log.entries());
+    let mut lives = Lives::read(&log_tree, store.path(), boot)?;
+    lives.registered = map.nodes.get(&me).map(|row| row.info.epoch).unwrap_or_default();
+    let (joined, diverged) = (log_tree.get_json(FOUNDING)?, log_tree.get_json(DIVERGED)?.unwrap_or(false));
+    Ok(Opened { log_tree, log, machine, joined, lives, map, diverged })
 }
 
 impl Opened {
     /// Waits until it is clear that the store is not in use elsewhere, then notes this life.
     async fn enter(&self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
-        let map = self.machine.map_after(self.log.entries());
+        let map = &self.map;
         let admission = Admission {
             me: parts.me,
             peer: &parts.info.peer,
             lives: &self.lives,
-            map: &map,
+            map,
+            synced: parts.synced_at_open,
             replaces: parts.replaces,
             given,
             links: &parts.links,
@@ -84,6 +93,7 @@ impl Opened {
         };
         let why = match admission.ask().await {
             Ok(()) => return self.lives.note(&self.log_tree).await,
+            Err(Verdict::RolledBack(witness)) => return Err(io::Error::other(RolledBack(witness))),
             Err(Verdict::InUse(by)) if !self.lives.is_copy => format!("its store is in use by {by}"),
             Err(_) => {
                 let was = map.nodes.get(&parts.me).map_or(name, |row| &row.info.name);
@@ -108,15 +118,15 @@ impl Control {
 
     async fn start_unboxed(parts: ControlParts) -> io::Result<Control> {
         let (sender, maps) = watch::channel(Arc::new(Map::default()));
-        let (store, boot, told) = (parts.store.clone(), parts.boot, sender.clone());
-        let opened = tokio::task::spawn_blocking(move || open(&store, boot, sender)).await;
+        let (store, me, boot, told) = (parts.store.clone(), parts.me, parts.boot, sender.clone());
+        let opened = tokio::task::spawn_blocking(move || open(&store, me, boot, sender)).await;
         let opened = opened.map_err(io::Error::other)??;
         let given = parts.bootstrap.addresses();
         opened.enter(&parts, &given).await?;
-        let Opened { log_tree, log, machine, joined, lives } = opened;
+        let Opened { log_tree, log, machine, joined, lives, diverged, .. } = opened;
         let begun = log.has_begun();
         let network = Network(parts.links.clone());
-        let raft = Raft::new(parts.me.0, raft::config(), network, log, machine).await;
+        let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
         let mut peers = match &parts.bootstrap {
             Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
@@ -141,6 +151,12 @@ impl Control {
             clocks: Mutex::default(),
             compared: Mutex::default(),
             knows_clocks: AtomicBool::new(false),
+            zone: parts.zone,
+            stress: parts.stress,
+            store: parts.store,
+            log,
+            diverged: AtomicBool::new(diverged),
+            ahead: watch::Sender::new(None),
             log_tree,
             raft,
             maps,
@@ -158,23 +174,29 @@ impl Control {
             plan_now: Notify::new(),
             tasks: Mutex::new(Vec::new()),
         });
-        inner.keep_pace();
-        inner.follow_map();
-        let tasks = vec![
-            tokio::spawn(inner.clone().arrive(parts.bootstrap)),
-            tokio::spawn(inner.clone().watch_map()),
-            tokio::spawn(inner.clone().send_heartbeats()),
-            tokio::spawn(inner.clone().keep_planning()),
-            tokio::spawn(inner.clone().keep_row()),
-            tokio::spawn(inner.clone().ask_unresponsive()),
-            tokio::spawn(inner.clone().look_for_the_moved(given)),
-        ];
-        *inner.tasks.lock() = tasks;
+        inner.spawn_tasks(parts.bootstrap, given);
         Ok(Control(inner))
     }
 }
 
 impl Inner {
+    fn spawn_tasks(self: &Arc<Inner>, bootstrap: Bootstrap, given: Vec<String>) {
+        self.take_part_in_elections(!self.is_diverged());
+        self.keep_pace();
+        self.follow_map();
+        let tasks = vec![
+            tokio::spawn(self.clone().arrive(bootstrap)),
+            tokio::spawn(self.clone().watch_map()),
+            tokio::spawn(self.clone().fetch_newer_maps()),
+            tokio::spawn(self.clone().send_heartbeats()),
+            tokio::spawn(self.clone().keep_planning()),
+            tokio::spawn(self.clone().keep_row()),
+            tokio::spawn(self.clone().ask_unresponsive()),
+            tokio::spawn(self.clone().look_for_the_moved(given)),
+        ];
+        *self.tasks.lock() = tasks;
+    }
+
     /// Tells the transport what the map says.
     pub(super) fn follow_map(&self) {
         let map = self.map();
@@ -272,7 +294,7 @@ impl Inner {
                 hears,
                 sync_micros: reports.sync_micros(),
                 control_sync_micros: self.log_tree.sync_micros(),
-                halted: reports.halted(),
+                halted: reports.halted() || self.is_diverged(),
                 behind: reports.behind(),
                 map_version: map.version,
                 problems: reports.problems(),
@@ -282,6 +304,9 @@ impl Inner {
                 knows_users: true,
                 protocol: PROTOCOL,
                 knows_max_size: true,
+                zone: self.zone.clone(),
+                synced: self.store.synced(),
+                replicas: reports.replicas.clone(),
             }
         };
         let Ok(whole) = encode(&heartbeat) else { return };
@@ -355,7 +380,7 @@ impl Inner {
             self.keep_pace();
             let (map, now) = (self.map(), self.now());
             self.detector.lock().look(&map, now);
-            if self.yields.load(Relaxed) {
+            if self.yields.load(Relaxed) || self.is_diverged() {
                 // An entry of the log would be heard as a sign of life.
                 continue;
             }
@@ -367,7 +392,7 @@ impl Inner {
             if map.is_founded() {
                 let mut view = self.detector.lock().view(now);
                 view.off = self.compared.lock().off();
-                let planner = planner.get_or_insert_with(|| Planner::new(PlannerConfig::default()));
+                let planner = planner.get_or_insert_with(|| Planner::new(PlannerConfig::new(self.stress)));
                 self.change_map(planner.plan(&map, &view)).await;
                 if votes.as_ref().is_none_or(JoinHandle::is_finished) {
                     votes = self
@@ -400,9 +425,11 @@ impl Inner {
         let (nodes, voters) = {
             let metrics = metrics.borrow();
             let membership = &metrics.membership_config;
-            // A change that is in flight ends first.
-            if membership.membership().get_joint_config().len() > 1 {
-                return None;
+            // This leader has no change in flight, so a joint configuration was left by an earlier one.
+            if let [old, new] = membership.membership().get_joint_config().as_slice() {
+                // A leader that does not vote makes no progress, so it goes back if the change excludes it.
+                let voters = if new.contains(&self.me.0) { new } else { old };
+                return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
             }
             (self.raft_nodes(), membership.voter_ids().map(StoreId).collect())
         };
@@ -434,9 +461,7 @@ impl Inner {
     /// Lets another voter lead the log: this one is silent until one does.
     async fn yield_lead(&self) {
         self.yields.store(true, Relaxed);
-        let config = self.raft.runtime_config();
-        config.heartbeat(false);
-        config.elect(false);
+        self.take_part_in_elections(false);
         let mut metrics = self.raft.metrics();
         let (me, led) = (self.me.0, openraft::ServerState::Leader);
         let another =
@@ -444,8 +469,7 @@ impl Inner {
         if tokio::time::timeout(YIELD_WITHIN, another).await.is_err() {
             tracing::warn!("no other node leads the control plane yet: this is tried again");
         }
-        config.elect(true);
-        config.heartbeat(true);
+        self.take_part_in_elections(!self.is_diverged());
         self.yields.store(false, Relaxed);
     }
 

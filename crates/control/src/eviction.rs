@@ -87,7 +87,9 @@ impl Inner {
 
     /// Whether another folder with this store was registered since this node was started, by a map.
     pub(super) fn is_overtaken(&self, map: &Map) -> bool {
-        map.nodes.get(&self.me).is_some_and(|row| !self.lives.knows(row.info.life))
+        map.nodes
+            .get(&self.me)
+            .is_some_and(|row| !self.lives.knows(row.info.life) && self.lives.is_recent(Some(row.info.epoch)))
     }
 
     /// This store has left for good, or `is_copy`: notes it, then says so.
@@ -133,7 +135,7 @@ impl Inner {
             let lives = self.lives.all().to_vec();
             let question = Question::InUse { store: self.me, cluster: map.cluster, lives };
             let usage = self.ask::<Usage>(address, &question, ANSWER_WITHIN).await;
-            if usage.is_ok_and(|usage| usage.is_overtaken) {
+            if usage.is_ok_and(|usage| usage.is_overtaken && self.lives.is_recent(usage.epoch)) {
                 return self.mark_removed(true).await;
             }
         }
@@ -142,7 +144,7 @@ impl Inner {
     /// Whether the store of a node that starts is in use, as far as this one knows.
     pub(super) fn usage(&self, store: StoreId, lives: &[u64], map: &Map) -> Usage {
         let Some(row) = map.nodes.get(&store) else {
-            return Usage { by: self.me, is_overtaken: false, heard: None };
+            return Usage::unknown(self.me);
         };
         let life = row.info.life.number;
         let heard = |silent_micros| Heard {
@@ -151,10 +153,13 @@ impl Inner {
             silent_micros,
             is_connected: store == self.me || self.links.is_up(store),
         };
+        let vital = self.detector.lock().vital(store, self.now());
         Usage {
             by: self.me,
             is_overtaken: life != 0 && !lives.contains(&life),
-            heard: self.detector.lock().vital(store, self.now()).silent_micros.map(heard),
+            heard: vital.silent_micros.map(heard),
+            epoch: Some(row.info.epoch),
+            synced: vital.synced,
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::clocks::Told;
 use crate::decommission::Remaining;
 use crate::map::{Map, ShardId};
+use crate::replica_report::ReplicaReport;
 use kvorum_catalog::problem::Problem;
 use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub enum Report {
     Behind(bool),
     /// What is wrong with this node, for people who look at another one.
     Problems(Vec<Problem>),
+    /// The state of this node's replicas.
+    Replicas(ReplicaReport),
 }
 
 /// A heartbeat: all of a node's state that matters to the control plane. Each replaces the one before, so a lost one is harmless.
@@ -79,6 +82,13 @@ pub(crate) struct Heartbeat {
     /// Whether its release can follow a map with namespaces that have a largest size.
     #[serde(default)]
     pub knows_max_size: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    /// The last durable sequence of its store. A store that later starts with less was rolled back.
+    #[serde(default)]
+    pub synced: u64,
+    #[serde(default, skip_serializing_if = "ReplicaReport::is_empty")]
+    pub replicas: ReplicaReport,
 }
 
 /// The reports of this node that the map has not settled yet.
@@ -93,6 +103,7 @@ pub(crate) struct Reports {
     remaining: Option<Remaining>,
     behind: bool,
     problems: Vec<Problem>,
+    pub(crate) replicas: ReplicaReport,
 }
 
 impl Reports {
@@ -119,6 +130,10 @@ impl Reports {
                 let is_news = self.remaining != *remaining;
                 self.remaining.clone_from(remaining);
                 is_news
+            }
+            Report::Replicas(ref replicas) => {
+                let before = std::mem::replace(&mut self.replicas, replicas.bounded());
+                before.damaged != self.replicas.damaged
             }
             Report::Behind(behind) => {
                 self.behind = behind;
@@ -267,6 +282,9 @@ mod tests {
         let remaining = Some(Remaining { among: vec![StoreId(1)], slots: 1024 });
         let problem = Problem::example();
         let heartbeat = Heartbeat {
+            zone: "a".to_owned(),
+            synced: 7,
+            replicas: ReplicaReport { lagging: [StoreId(3)].into(), ..ReplicaReport::default() },
             boot: 1,
             number: 2,
             hears,

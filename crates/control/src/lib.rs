@@ -16,9 +16,11 @@ mod detector;
 mod discovery;
 #[cfg(test)]
 mod discovery_tests;
+mod diverged;
 mod driver;
 mod eviction;
 mod functions;
+mod health;
 mod heartbeat;
 mod keep_pace;
 mod lives;
@@ -27,6 +29,7 @@ mod log_tree;
 mod map;
 mod message;
 mod network;
+mod newer_map;
 mod pace;
 mod pieces;
 mod placement;
@@ -34,6 +37,11 @@ mod planner;
 mod propose;
 mod protocol;
 mod raft;
+mod recover;
+#[cfg(test)]
+mod repair_tests;
+mod replica_report;
+mod safety;
 pub mod sim_harness;
 mod state_machine;
 #[cfg(test)]
@@ -54,13 +62,17 @@ pub use change::{Applied, Change};
 pub use clocks::Compared;
 pub use decommission::{Leaving, Remaining};
 pub use eviction::was_removed;
+pub use health::Health;
 pub use heartbeat::Report;
 pub use log_tree::has_something;
 pub use map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, ShardRow};
 pub use network::{LinkError, Links, Pending};
 pub use propose::ControlError;
 pub use protocol::PROTOCOL;
+pub use recover::Recovery;
+pub use replica_report::{ReplicaReport, Transfer};
 
+pub use admission::RolledBack;
 use bytes::Bytes;
 use clocks::Clocks;
 use detector::Detector;
@@ -72,8 +84,8 @@ use kvorum_catalog::users::Users;
 use kvorum_engine::{Clock, Store};
 use kvorum_sync::StoreId;
 use lives::Lives;
-pub use message::answer_early;
 use message::{Call, Known, Question, Usage, decode, decode_call, encode};
+pub use message::{answer_early, may_be_replaced};
 use parking_lot::Mutex;
 use raft::Raft;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,6 +121,12 @@ pub struct ControlParts {
     pub functions: Libraries,
     /// The users that a new cluster begins with.
     pub users: Users,
+    /// The failure domain of this node; empty if it has none.
+    pub zone: String,
+    /// The last durable sequence of the store when it was opened, before this start wrote anything.
+    pub synced_at_open: u64,
+    /// For tests: takes snapshots and replaces silent nodes much sooner.
+    pub stress: bool,
 }
 
 /// A node's part of the control plane. Clones are handles of the same one.
@@ -135,6 +153,13 @@ struct Inner {
     compared: Mutex<Compared>,
     /// It has compared its clock with those of more than half of all nodes in this life.
     knows_clocks: AtomicBool,
+    zone: String,
+    stress: bool,
+    store: Store,
+    log: log_store::LogStore,
+    diverged: AtomicBool,
+    /// The last node that announced a newer map than this node had, and its version.
+    ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
     raft: Raft,
     maps: watch::Receiver<Arc<Map>>,
@@ -186,6 +211,8 @@ pub struct NodeStatus {
     pub name: String,
     /// By the map.
     pub state: NodeState,
+    /// Its zone, by its last heartbeat; empty if it has none or has not been heard.
+    pub zone: String,
     /// Whether it votes in the control plane.
     pub votes: bool,
     /// Whether this node hears it.
@@ -290,6 +317,7 @@ impl Control {
         match decode::<Heartbeat>(body) {
             Ok(heartbeat) => {
                 let now = self.0.now();
+                self.0.note_map_version(from, heartbeat.map_version);
                 if let Some(told) = &heartbeat.clock
                     && self.0.clocks.lock().heard(self.0.me, from, told, self.0.time.boot_ms())
                 {
@@ -314,7 +342,9 @@ impl Control {
             return Err(format!("{from} is not known here yet"));
         }
         let raft = &self.0.raft;
-        match decode_call(body)? {
+        let call = decode_call(body)?;
+        self.0.check_history(&call)?;
+        match call {
             Call::Append(request) => {
                 encode(&raft.append_entries(request).await.map_err(|error| error.to_string())?)
             }
@@ -323,12 +353,21 @@ impl Control {
                 encode(&raft.install_snapshot(piece).await.map_err(|error| error.to_string())?)
             }
             Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
+            Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
+            Call::Map => encode(&*self.map()),
+            Call::LastEntry => encode(&self.0.last_entry()),
+            Call::TakeOver { term } => encode(&self.0.take_over(term).await?),
         }
     }
 
     /// A question came in, from a node that may not be known.
     pub async fn handle_question(&self, body: &[u8]) -> Result<Bytes, String> {
         match decode(body)? {
+            Question::MayReplace { name } => {
+                let store = self.map().named(&name).filter(|store| *store != self.0.me);
+                let unknown = || vec![format!("the cluster has no other node `{name}`")];
+                encode(&store.map_or_else(unknown, |store| self.obstacles_to_stopping(store)))
+            }
             Question::Hello => encode(&self.0.introduce()),
             Question::Join { store, info, cluster, replaces } => {
                 encode(&self.0.welcome(store, info, cluster, replaces).await)
@@ -340,7 +379,7 @@ impl Control {
             }
             Question::InUse { store, cluster, lives } => {
                 let map = self.map();
-                let of_others = Usage { by: self.0.me, is_overtaken: false, heard: None };
+                let of_others = Usage::unknown(self.0.me);
                 let is_ours = map.is_founded() && map.cluster == cluster;
                 encode(&if is_ours { self.0.usage(store, &lives, &map) } else { of_others })
             }
@@ -360,6 +399,7 @@ impl Control {
             let status = NodeStatus {
                 name: row.info.name.clone(),
                 state: row.state,
+                zone: vital.zone,
                 votes: map.voters.contains(&store),
                 alive: store == self.0.me || detector.is_alive(store, now),
                 silent_micros: vital.silent_micros,
@@ -410,10 +450,12 @@ impl Inner {
         self.maps.borrow().clone()
     }
 
-    /// Whose calls are taken: those of nodes that the map has, or that this node was told of while it arrived.
+    /// Whose calls are accepted: nodes of the map, nodes that this one met while it joined, and a
+    /// node with a newer map, which may have joined while this one was away.
     fn listens_to(&self, from: StoreId) -> bool {
-        let map = self.maps.borrow();
-        map.nodes.get(&from).is_some_and(|row| row.state != NodeState::Left)
+        let map = self.map();
+        let is_ahead = || self.ahead.borrow().is_some_and(|(store, _)| store == from);
+        map.nodes.get(&from).map_or_else(is_ahead, |row| row.state != NodeState::Left)
             || self.arrival.lock().knows(from)
             || self.raft_nodes().contains(&from)
     }

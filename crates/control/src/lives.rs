@@ -8,6 +8,7 @@
 use crate::log_tree::{LIVES, LogTree};
 use crate::map::Life;
 use kvorum_engine::Batch;
+use kvorum_sync::Epoch;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -43,6 +44,8 @@ pub(super) struct Lives {
     pub(super) is_copy: bool,
     /// It was so after a life that came to an end in order.
     pub(super) is_whole: bool,
+    /// The epoch of this store in its own map, at this start. It rises with every start that the map registers.
+    pub(super) registered: Epoch,
     noted: Noted,
 }
 
@@ -60,19 +63,25 @@ impl Lives {
             noted.lives.remove(1);
         }
         noted.lives.push(own);
-        Ok(Lives { own, is_copy, is_whole, noted })
+        Ok(Lives { own, is_copy, is_whole, registered: Epoch::ZERO, noted })
     }
 
     /// The first life of a folder.
     #[cfg(test)]
     pub(super) fn of(own: u64) -> Lives {
         let noted = Noted { lives: vec![own], ..Noted::default() };
-        Lives { own, is_copy: false, is_whole: false, noted }
+        Lives { own, is_copy: false, is_whole: false, registered: Epoch::ZERO, noted }
     }
 
     /// Whether this folder has lived this life, or nothing is known of it.
     pub(super) fn knows(&self, life: Life) -> bool {
         life.number == 0 || self.noted.lives.contains(&life.number)
+    }
+
+    /// Whether a map with this epoch for the store is as recent as the folder's own. An older map may
+    /// name a life that the folder has forgotten, so it proves nothing.
+    pub(super) fn is_recent(&self, epoch: Option<Epoch>) -> bool {
+        epoch.is_none_or(|epoch| epoch >= self.registered)
     }
 
     /// All lives that this folder knows of.

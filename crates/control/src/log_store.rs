@@ -5,12 +5,12 @@ use crate::log_tree::{COMMITTED, LogTree, PURGED, VOTE, damaged, log_key};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use kvorum_engine::{Batch, Durability};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogId, RaftLogReader};
+use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 /// Entries of one answer to a reader.
@@ -60,6 +60,25 @@ impl LogStore {
         self.log.lock().entries.values().cloned().collect()
     }
 
+    /// The last entry, also if it has been purged.
+    pub(crate) fn last_id(&self) -> Option<LogId> {
+        let log = self.log.lock();
+        log.entries.last_key_value().map(|(_, entry)| entry.log_id).or(log.purged)
+    }
+
+    /// Whether the leader of `vote`, whose log contains `id`, lacks an entry that is committed here.
+    pub(crate) fn contradicts_committed(&self, vote: &Vote, id: &LogId) -> bool {
+        let log = self.log.lock();
+        let at = |index| log.entries.get(&index).map(|entry| entry.log_id);
+        // A deposed leader may well have other entries. Its calls are refused for their vote.
+        let is_current = log.vote.is_none_or(|own| *vote >= own);
+        // Entries that a snapshot is replacing need not be committed ones.
+        let committed = log.committed.filter(|committed| at(committed.index) == Some(*committed));
+        is_current
+            && committed.is_some_and(|committed| id.index <= committed.index)
+            && at(id.index).is_some_and(|own| own != *id)
+    }
+
     /// Whether the log was ever begun, here or by another node.
     pub(crate) fn has_begun(&self) -> bool {
         let log = self.log.lock();
@@ -83,11 +102,14 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry>, StorageError> {
-        Ok(self.log.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        // `BTreeMap::range` would panic on a reversed range, which openraft asks for after a rollback.
+        let log = self.log.lock();
+        let from = log.entries.range((range.start_bound(), Bound::Unbounded));
+        Ok(from.take_while(|(index, _)| range.contains(*index)).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        let end = end.min(start.saturating_add(READ_ENTRIES_MAX));
+        let end = end.clamp(start, start.saturating_add(READ_ENTRIES_MAX));
         let (log, mut bytes) = (self.log.lock(), 0);
         let fits = |(index, entry): &(&u64, &Entry)| {
             bytes += long_bytes(entry);
@@ -101,9 +123,8 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
-        let log = self.log.lock();
-        let last = log.entries.last_key_value().map(|(_, entry)| *entry.get_log_id());
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
+        let last_log_id = self.last_id();
+        Ok(LogState { last_purged_log_id: self.log.lock().purged, last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {

@@ -27,6 +27,7 @@ pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 pub(crate) const FOUNDING: &[u8] = b"founding";
 pub(crate) const REMOVED: &[u8] = b"removed";
 pub(crate) const LIVES: &[u8] = b"lives";
+pub(crate) const DIVERGED: &[u8] = b"diverged";
 const LOG: &[u8] = b"log/";
 
 /// How long to wait before a write is tried again that a full disk refused.

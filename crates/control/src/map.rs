@@ -219,6 +219,11 @@ impl ShardRow {
         self.nomination.as_ref().map_or(self.register.current(), |last| &last.membership.new)
     }
 
+    /// The stores that will keep the shard if the changes that have begun succeed.
+    pub(crate) fn planned(&self) -> Vec<StoreId> {
+        [self.acting().as_slice(), self.learners.as_slice()].concat()
+    }
+
     /// Every store that keeps anything of the shard: current, coming and going members, learners. Sorted.
     pub fn everyone(&self) -> Vec<StoreId> {
         let lists = [self.members().as_slice(), self.acting().as_slice(), self.learners.as_slice()];
@@ -289,6 +294,11 @@ impl Map {
     /// The number of a namespace that is not dropped.
     pub fn namespace(&self, name: &str) -> Option<u16> {
         self.namespaces.iter().find(|(_, row)| !row.dropped && row.name == name).map(|(id, _)| *id)
+    }
+
+    /// The name of a namespace, or its number if the map does not have it.
+    pub fn namespace_name(&self, id: u16) -> String {
+        self.namespaces.get(&id).map_or_else(|| id.to_string(), |row| row.name.clone())
     }
 
     /// Where the nodes are reached that have not left.

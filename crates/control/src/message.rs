@@ -7,15 +7,17 @@
 
 use crate::change::{Answers, Proposal};
 use crate::map::{ClusterId, NodeInfo};
+use crate::network::Links;
 use crate::raft::Types;
 use bytes::Bytes;
-use kvorum_sync::StoreId;
+use kvorum_sync::{Epoch, StoreId};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A call from one node of a cluster to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,6 +27,16 @@ pub(crate) enum Call {
     Snapshot(InstallSnapshotRequest<Types>),
     /// To the one believed to be the raft leader.
     Propose(Proposal),
+    /// Asks a node to pass a proposal on, because the caller cannot reach the leader.
+    Relay(Proposal),
+    /// Asks for the newest map.
+    Map,
+    /// Asks for the current term and the last entry of the log.
+    LastEntry,
+    /// Makes the called node the only voter, by an entry of this term.
+    TakeOver {
+        term: u64,
+    },
 }
 
 /// The answer to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
@@ -47,6 +59,8 @@ pub(crate) enum Proposed {
 pub(crate) enum Question {
     /// Who are you?
     Hello,
+    /// Can the cluster do without the store of this node? The answer lists the reasons why not.
+    MayReplace { name: String },
     /// May I enter? `replaces`: an operator says that the node of the same name is gone for good.
     Join {
         store: StoreId,
@@ -104,6 +118,30 @@ pub(crate) struct Usage {
     pub is_overtaken: bool,
     /// The process that was heard last with this store.
     pub heard: Option<Heard>,
+    /// The store's epoch in the map of the answering node, which shows how recent that map is.
+    #[serde(default)]
+    pub epoch: Option<Epoch>,
+    /// The highest durable sequence that the store has announced.
+    #[serde(default)]
+    pub synced: u64,
+}
+
+impl Usage {
+    /// The answer of a node that knows nothing about the store.
+    pub(crate) fn unknown(by: StoreId) -> Usage {
+        Usage { by, is_overtaken: false, heard: None, epoch: None, synced: 0 }
+    }
+}
+
+/// Asks the node at `address` whether the cluster can do without the store of the node `name`.
+///
+/// # Errors
+/// The reasons why it cannot, or why there is no answer.
+pub async fn may_be_replaced(links: &dyn Links, address: &str, name: &str) -> Result<(), String> {
+    let question = encode(&Question::MayReplace { name: name.to_owned() })?;
+    let answer = links.ask(address, question, Duration::from_secs(2)).await;
+    let obstacles: Vec<String> = decode(&answer.map_err(|_| format!("no answer from {address}"))?)?;
+    if obstacles.is_empty() { Ok(()) } else { Err(obstacles.join("; ")) }
 }
 
 /// A process that was heard.
@@ -118,7 +156,7 @@ pub(crate) struct Heard {
 /// The answer of a node that starts itself, and takes part in nothing yet.
 pub fn answer_early(me: StoreId, body: &[u8]) -> Result<Bytes, String> {
     match decode(body) {
-        Ok(Question::InUse { .. }) => encode(&Usage { by: me, is_overtaken: false, heard: None }),
+        Ok(Question::InUse { .. }) => encode(&Usage::unknown(me)),
         _ => Err("the node is starting".to_owned()),
     }
 }

@@ -80,7 +80,11 @@ impl Inner {
             let mut hint = None;
             for round in 0.. {
                 let leader = hint.take().or_else(|| self.leader()).or_else(|| self.guide(round));
-                match self.propose_at(leader, &proposal).await {
+                let proposed = match self.relay_for(leader, round) {
+                    Some(relay) => self.call_with(relay, Call::Relay(proposal.clone())).await,
+                    None => self.propose_at(leader, &proposal).await,
+                };
+                match proposed {
                     Proposed::Applied(answers) => return Some(answers),
                     Proposed::NotLeader(Some(other)) if Some(other) != leader => hint = Some(other),
                     Proposed::NotLeader(_) => {}
@@ -120,18 +124,32 @@ impl Inner {
         metrics.current_leader.map(StoreId).filter(|_| metrics.running_state.is_ok())
     }
 
-    async fn propose_at(&self, leader: Option<StoreId>, proposal: &Proposal) -> Proposed {
+    /// A node that can pass a proposal on, if a broken link keeps this one from the leader. Each round tries another.
+    fn relay_for(&self, leader: Option<StoreId>, round: usize) -> Option<StoreId> {
+        if leader.is_some_and(|leader| leader == self.me || self.links.is_up(leader)) {
+            return None;
+        }
+        let view = self.detector.lock().view(self.now());
+        let others: Vec<StoreId> = view.alive.keys().copied().filter(|store| *store != self.me).collect();
+        others.get(round % others.len().max(1)).copied().filter(|_| view.has_broken_link(self.me))
+    }
+
+    pub(super) async fn propose_at(&self, leader: Option<StoreId>, proposal: &Proposal) -> Proposed {
         let Some(leader) = leader else { return Proposed::NotLeader(None) };
         if leader == self.me {
             return self.propose_here(proposal).await;
         }
-        let body = match encode_call(&mut Call::Propose(proposal.clone())) {
+        self.call_with(leader, Call::Propose(proposal.clone())).await
+    }
+
+    async fn call_with(&self, to: StoreId, mut call: Call) -> Proposed {
+        let body = match encode_call(&mut call) {
             Ok(body) => body,
             Err(error) => return Proposed::Unknown(error),
         };
-        match self.links.call(leader, body, self.timeout_for_change(TRY)).await {
+        match self.links.call(to, body, self.timeout_for_change(TRY)).await {
             Ok(answer) => decode(&answer).unwrap_or_else(Proposed::Unknown),
-            Err(error) => Proposed::Unknown(format!("{}: {error}", name_of(&self.map(), leader))),
+            Err(error) => Proposed::Unknown(format!("{}: {error}", name_of(&self.map(), to))),
         }
     }
 

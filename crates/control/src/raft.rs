@@ -50,7 +50,8 @@ const SNAPSHOT_PIECE_MS: u64 = 10_000;
 const MESSAGE_ENTRIES_MAX: u64 = 64;
 
 /// openraft's settings. The sum of times is in `docs/control-plane.md`.
-pub(crate) fn config() -> Arc<openraft::Config> {
+pub(crate) fn config(stress: bool) -> Arc<openraft::Config> {
+    let (snapshot_every, kept) = if stress { (8, 2) } else { (SNAPSHOT_EVERY_ENTRIES, KEPT_ENTRIES) };
     Arc::new(openraft::Config {
         cluster_name: "kvorum".to_owned(),
         heartbeat_interval: HEARTBEAT_MS,
@@ -58,10 +59,10 @@ pub(crate) fn config() -> Arc<openraft::Config> {
         election_timeout_max: ELECTION_MS.end,
         install_snapshot_timeout: SNAPSHOT_PIECE_MS,
         max_payload_entries: MESSAGE_ENTRIES_MAX,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every),
         replication_lag_threshold: 2 * SNAPSHOT_EVERY_ENTRIES,
         snapshot_max_chunk_size: SNAPSHOT_PIECE_BYTES,
-        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+        max_in_snapshot_log_to_keep: kept,
         ..openraft::Config::default()
     })
 }
@@ -72,7 +73,7 @@ mod tests {
 
     #[test]
     fn openraft_takes_the_settings_and_three_seconds_hold_them() {
-        let config = Arc::unwrap_or_clone(config()).validate().unwrap();
+        let config = Arc::unwrap_or_clone(config(false)).validate().unwrap();
         let look = config.heartbeat_interval * 3 / 2;
         let detection = config.election_timeout_max + config.election_timeout_max + look;
         // A candidate that lacks entries fails; another one takes its place.

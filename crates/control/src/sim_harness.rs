@@ -77,6 +77,7 @@ impl NodeSide {
             knows_users: true,
             protocol: PROTOCOL,
             knows_max_size: true,
+            ..Heartbeat::default()
         })
     }
 }

@@ -124,13 +124,7 @@ impl StateMachine {
     }
 
     fn publish(&self) {
-        self.maps.send_if_modified(|map| {
-            let differs = **map != self.state.map;
-            if differs {
-                *map = Arc::new(self.state.map.clone());
-            }
-            differs
-        });
+        crate::newer_map::publish(&self.maps, &self.state.map);
     }
 }
 

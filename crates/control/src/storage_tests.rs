@@ -140,3 +140,16 @@ async fn a_gap_in_the_log_is_an_error_that_names_the_entry() {
     let error = LogStore::open(log_tree).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("log/") && error.contains("follows the one before"), "{error}");
 }
+
+/// A leader that was killed resumes with its uncommitted entries, and a healthy node took them for a rollback.
+#[tokio::test]
+async fn only_a_current_leader_can_contradict_committed_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_store, _, mut log, _, _) = open(dir.path());
+    log.save_vote(&Vote::new_committed(2, 0)).await.unwrap();
+    log.blocking_append((0..5).map(|index| blank_ent::<Types>(2, 0, index))).await.unwrap();
+    log.save_committed(Some(log_id(2, 0, 3))).await.unwrap();
+    assert!(!log.contradicts_committed(&Vote::new_committed(1, 7), &log_id(1, 7, 3)));
+    assert!(log.contradicts_committed(&Vote::new_committed(3, 7), &log_id(3, 7, 3)));
+    assert!(!log.contradicts_committed(&Vote::new_committed(3, 7), &log_id(3, 7, 4)));
+}

@@ -263,11 +263,13 @@ impl Machine {
                 opened => break opened.unwrap(),
             }
         };
+        let synced_at_open = store.synced();
         let (me, network) = (self.store_id, self.network.clone());
         let info = NodeInfo {
             name: self.called.unwrap_or(self.name).into(),
             peer: self.address(),
             protocol: crate::PROTOCOL,
+            epoch: kvorum_sync::Epoch::new(u32::try_from(self.boots).unwrap()).unwrap(),
             ..NodeInfo::default()
         };
         let (address, peers) = (self.address(), Mutex::default());
@@ -285,6 +287,9 @@ impl Machine {
             namespaces: namespaces(),
             functions: Libraries::default(),
             users: Users::default(),
+            zone: String::new(),
+            synced_at_open,
+            stress: false,
         })
         .await?;
         let (end, ends) = watch::channel(());
@@ -299,6 +304,15 @@ impl Machine {
         let copy = self.network.machine(name, self.store_id.0);
         copy_folder(self.dir.path(), copy.dir.path());
         Machine { boots: 1000 * (self.boots + 1), ..copy }
+    }
+
+    /// Replaces the contents of the folder with those of an earlier copy, as a disk snapshot does.
+    pub(super) fn roll_back(&self, snapshot: &Machine) {
+        for entry in std::fs::read_dir(self.dir.path()).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }.unwrap();
+        }
+        copy_folder(snapshot.dir.path(), self.dir.path());
     }
 
     pub(super) fn runs(&self) -> bool {

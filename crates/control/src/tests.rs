@@ -28,7 +28,7 @@ pub(super) async fn three(network: &TestNetwork) -> Vec<Machine> {
 }
 
 /// The place of the raft leader among the machines, as one of the others sees it.
-fn leader(machines: &[Machine]) -> usize {
+pub(super) fn leader(machines: &[Machine]) -> usize {
     let leader = machines[0].control().status().leader.expect("there is a leader");
     machines.iter().position(|machine| machine.store_id == leader).expect("one of them")
 }
@@ -166,7 +166,7 @@ fn lead(machine: &Machine) {
 }
 
 /// Waits until the map is as wanted at the first of the machines, the members of all of them being at work.
-async fn work_until(machines: &[Machine], what: &str, wanted: impl Fn(&Map) -> bool) {
+pub(super) async fn work_until(machines: &[Machine], what: &str, wanted: impl Fn(&Map) -> bool) {
     let working = async {
         let mut looks = tokio::time::interval(std::time::Duration::from_millis(50));
         loop {
@@ -181,7 +181,7 @@ async fn work_until(machines: &[Machine], what: &str, wanted: impl Fn(&Map) -> b
     }
 }
 
-fn all_led(copies: usize) -> impl Fn(&Map) -> bool {
+pub(super) fn all_led(copies: usize) -> impl Fn(&Map) -> bool {
     move |map| {
         let done = |row: &super::map::ShardRow| row.is_led() && row.members().as_slice().len() == copies;
         !map.shards.is_empty() && map.shards.values().all(done)

@@ -99,9 +99,8 @@ fn choose(
         NodeState::Leaving => voters.contains(store) && leads(store),
         _ => true,
     };
-    let silent = |store: &StoreId| view.dead.get(store).map_or(0, |since| view.now.saturating_sub(*since));
     let rank = |store: &StoreId| {
-        let (votes, lost) = (voters.contains(store), silent(store) >= REPLACE_AFTER_MICROS);
+        let (votes, lost) = (voters.contains(store), view.silent_micros(*store) >= REPLACE_AFTER_MICROS);
         let drains = map.state(*store) == NodeState::Draining && !leads(store);
         // Only reachable nodes become voters; those that vote already may stay.
         let index = match (votes, lost, view.is_alive(*store)) {
@@ -115,11 +114,28 @@ fn choose(
         };
         Some((index, *store))
     };
-    let mut ranked: Vec<_> = nodes.iter().filter(|store| stays(store)).filter_map(rank).collect();
-    ranked.sort_unstable();
+    let ranked: Vec<_> = nodes.iter().filter(|store| stays(store)).filter_map(rank).collect();
     let most = ranked.len().min(VOTERS_MAX);
     let count = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
-    ranked.into_iter().take(count).map(|(_, store)| store).collect()
+    let order = spread_over_zones(view, ranked, count);
+    let survives_a_zone =
+        |voters: &&[StoreId]| voters.iter().all(|voter| view.in_same_zone(*voter, voters) < voters.len() / 2);
+    // Three voters in three zones are safer than five of which three share a zone.
+    let fewer = order.get(..3).filter(|fewer| !survives_a_zone(&order.as_slice()) && survives_a_zone(fewer));
+    fewer.unwrap_or(&order).iter().copied().collect()
+}
+
+/// The first `count` of the ranked nodes. Among healthy ones, a zone with fewer voters comes before a better rank.
+fn spread_over_zones(view: &View, mut ranked: Vec<(u8, StoreId)>, count: usize) -> Vec<StoreId> {
+    const HEALTHY_RANK_MAX: u8 = 2;
+    let mut chosen = Vec::new();
+    while chosen.len() < count {
+        ranked.sort_by_key(|&(rank, store)| {
+            (rank.max(HEALTHY_RANK_MAX), view.in_same_zone(store, &chosen), rank, store)
+        });
+        chosen.push(ranked.remove(0).1);
+    }
+    chosen
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The command line. Its flags are made from the table of settings.
 
 use crate::bench;
+use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
 use crate::nodes::OnNode;
 use crate::playground::NODES_MAX;
@@ -31,6 +32,8 @@ pub(crate) enum Command {
     ClusterStatus { sources: Sources, shards: bool },
     /// Let a node of a cluster rest, or go.
     OnNode { sources: Sources, command: OnNode },
+    /// Check whether a node may stop, or recover a cluster.
+    Maintenance { sources: Sources, command: Maintenance },
     /// Compare the replicas of a cluster.
     ClusterVerify(Sources),
     /// A cluster in one process.
@@ -88,16 +91,7 @@ pub(crate) fn parse() -> Command {
             let (word, matches) = matches.subcommand().unwrap_or(("list", matches));
             Command::Namespace { sources: sources(matches), action: Action::of(word, matches) }
         }
-        Some(("cluster", matches)) => {
-            let (word, matches) = matches.subcommand().unwrap_or(("status", matches));
-            match OnNode::of(word, matches) {
-                Some(command) => Command::OnNode { sources: sources(matches), command },
-                None if word == "verify" => Command::ClusterVerify(sources(matches)),
-                None => {
-                    Command::ClusterStatus { sources: sources(matches), shards: matches.get_flag("shards") }
-                }
-            }
-        }
+        Some(("cluster", matches)) => cluster_command(matches),
         Some(("playground", matches)) => {
             Command::Playground { nodes: matches.get_one::<u64>("nodes").map_or(3, |nodes| *nodes as usize) }
         }
@@ -113,6 +107,17 @@ pub(crate) fn parse() -> Command {
         Some(("man", matches)) => Command::Manual(folder(matches, "dir")),
         Some((_, matches)) => Command::Serve(sources(matches)),
         None => Command::Serve(sources(&matches)),
+    }
+}
+
+fn cluster_command(matches: &ArgMatches) -> Command {
+    let (word, matches) = matches.subcommand().unwrap_or(("status", matches));
+    let sources = sources(matches);
+    match (OnNode::of(word, matches), Maintenance::of(word, matches)) {
+        (Some(command), _) => Command::OnNode { sources, command },
+        (_, Some(command)) => Command::Maintenance { sources, command },
+        _ if word == "verify" => Command::ClusterVerify(sources),
+        _ => Command::ClusterStatus { sources, shards: matches.get_flag("shards") },
     }
 }
 
@@ -201,14 +206,15 @@ fn of_clusters() -> [clap::Command; 3] {
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let verify = clap::Command::new("verify")
-        .about("Compare the replicas of all shards, in both modes; over HTTP. Fails if some differ")
+        .about("Compare the replicas of all shards, in both modes; over HTTP. Fails if some differ or could not be compared")
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let cluster = clap::Command::new("cluster")
         .about("Tell about a cluster, and let nodes rest or go")
         .subcommand_required(true)
         .subcommands([status, verify])
-        .subcommands(OnNode::commands(&flags_of(&OVER_HTTP)));
+        .subcommands(OnNode::commands(&flags_of(&OVER_HTTP)))
+        .subcommands(Maintenance::commands(&flags_of(&OVER_HTTP)));
     let nodes = Arg::new("nodes").long("nodes").value_name("N").default_value("3");
     let nodes = nodes.value_parser(value_parser!(u64).range(1..=NODES_MAX as u64)).help("Number of nodes");
     let playground = clap::Command::new("playground")

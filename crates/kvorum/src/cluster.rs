@@ -52,6 +52,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         None if settings.peers.is_empty() => Bootstrap::Alone,
         None => Bootstrap::Peers(settings.peers.clone()),
     };
+    cluster.zone = settings.zone.clone().unwrap_or_default();
     cluster.replaces = settings.replace;
     cluster.tls = tls(settings)?;
     cluster.secret = settings.cluster_secret_file.as_deref().map(secret).transpose()?;

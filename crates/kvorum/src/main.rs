@@ -10,6 +10,7 @@ mod check;
 mod cli;
 mod cluster;
 mod log;
+mod maintenance;
 mod manual;
 mod meter;
 mod namespaces;
@@ -65,6 +66,9 @@ fn main() -> ExitCode {
         }
         cli::Command::OnNode { sources, command } => {
             load(&sources).and_then(|settings| nodes::on_node(&settings, &command))
+        }
+        cli::Command::Maintenance { sources, command } => {
+            load(&sources).and_then(|settings| command.run(&settings))
         }
         cli::Command::ClusterVerify(sources) => load(&sources).and_then(|settings| verify::verify(&settings)),
         cli::Command::Playground { nodes } => playground::playground(nodes),

@@ -10,6 +10,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal as _;
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -75,7 +76,18 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
         .map_err(|error| error.to_string());
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
-    served.and(closed)
+    if node.is_to_restart() { served.and_then(|()| restart()) } else { served.and(closed) }
+}
+
+/// Replaces this process with a new start of the program, which then replaces the damaged store.
+fn restart() -> Result<(), String> {
+    log::flush();
+    let mut words = std::env::args_os();
+    let program = words.next().unwrap_or_default();
+    Err(format!(
+        "cannot restart to replace the damaged store: {}",
+        std::process::Command::new(program).args(words).exec()
+    ))
 }
 
 fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
@@ -118,6 +130,8 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.memory_bytes = settings.memory_bytes();
     node.max_value_bytes = settings.max_value_bytes;
     node.background_bytes_per_second = settings.background_bytes_per_second;
+    node.scrub_bytes_per_second = settings.scrub_bytes_per_second;
+    node.stress = settings.stress;
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.database_shards = settings.database_shards as u16;
@@ -175,13 +189,19 @@ pub(crate) fn on_signal(
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
-/// A node that was removed from its cluster ends, as by Ctrl-C: the others accept nothing from it any more. It says so in its log.
+/// A node that was removed from its cluster ends, as by Ctrl-C: the others accept nothing from it any more. It says so in its log. So does
+/// a node that must restart to replace its store.
 pub(crate) fn stop_when_removed(node: &Node, running: ShutdownHandle) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| format!("cannot watch the cluster: {error}"))?;
     let node = node.clone();
     let watch = move || {
-        runtime.block_on(node.removed());
+        runtime.block_on(async {
+            tokio::select! {
+                _ = node.removed() => {}
+                () = node.wants_restart() => {}
+            }
+        });
         running.shutdown();
     };
     let spawned = std::thread::Builder::new().name(String::from("removed")).spawn(watch);

@@ -22,9 +22,10 @@ fn text_of(status: &Value, each: bool) -> String {
         None => format!("a standalone node, which {serves}"),
     };
     if cluster["version"].as_u64().unwrap_or(0) > 0 {
-        let control = cluster["control"].as_str().unwrap_or("no leader: there is no majority");
+        let control =
+            cluster["control"].as_str().map_or("has no leader".to_owned(), |name| format!("led by {name}"));
         let (id, version) = (show(&cluster["cluster"]), show(&cluster["version"]));
-        text.push_str(&format!("\ncluster {id}  map {version}  control plane led by {control}"));
+        text.push_str(&format!("\ncluster {id}  map {version}  control plane {control}"));
     }
     text.push('\n');
     text.push_str(&problems(status));
@@ -56,8 +57,14 @@ fn duration(seconds: u64) -> String {
 }
 
 fn tables(cluster: &Value, each: bool) -> String {
-    let nodes: Vec<_> = list(&cluster["nodes"]).iter().map(node).collect();
-    let heads = ["NODE", "STATE", "PEER", "RESP", "HTTP", "VOTES", "KEEPS", "LEADS"];
+    let mut nodes: Vec<_> = list(&cluster["nodes"]).iter().map(node).collect();
+    let mut heads = vec!["NODE", "STATE", "PEER", "RESP", "HTTP", "VOTES", "KEEPS", "LEADS"];
+    let zones: Vec<&str> =
+        list(&cluster["nodes"]).iter().map(|node| node["zone"].as_str().unwrap_or_default()).collect();
+    if zones.iter().any(|zone| !zone.is_empty()) {
+        heads.push("ZONE");
+        nodes.iter_mut().zip(zones).for_each(|(row, zone)| row.push(zone.escape_debug().to_string()));
+    }
     let mut text = format!("\n{}\n", table(&heads, &nodes));
     let shards = list(&cluster["shards"]);
     if each {
@@ -66,7 +73,25 @@ fn tables(cluster: &Value, each: bool) -> String {
     } else {
         text.push_str(&table(&["NAMESPACE", "SHARDS", "LED", "REPLICAS", "COMING"], &by_namespace(shards)));
     }
+    let transfers: Vec<_> = list(&cluster["transfers"]).iter().map(transfer).collect();
+    if !transfers.is_empty() {
+        text.push('\n');
+        text.push_str(&table(&["TRANSFER", "FROM", "TO", "SENT", "LEFT AT MOST", "TIME LEFT"], &transfers));
+    }
     text
+}
+
+fn transfer(transfer: &Value) -> Vec<String> {
+    let size = |name: &str| crate::backup::show_size(transfer[name].as_u64().unwrap_or(0));
+    let time = transfer["left_seconds"].as_u64().map_or_else(|| "-".to_owned(), duration);
+    vec![
+        show(&transfer["shard"]),
+        show(&transfer["from"]),
+        show(&transfer["to"]),
+        size("sent_bytes"),
+        size("left_bytes"),
+        time,
+    ]
 }
 
 fn list(value: &Value) -> &[Value] {

@@ -5,13 +5,14 @@ use crate::output::tell;
 use crate::settings::Settings;
 use serde_json::Value;
 
-/// Prints what differs and what is not known; an error if something differs.
+/// Prints what differs and what is not known; an error if there is any of either.
 pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     let verified = Asked::of(settings, "this")?.json("/v1/cluster/verify", &Ask::Get)?;
     let (text, differing) = text_of(&verified);
     tell!("{text}");
     match differing {
-        0 => Ok(()),
+        0 if verified["unknown"] == 0 => Ok(()),
+        0 => Err("not all replicas could be compared".to_owned()),
         1 => Err("the replicas of 1 shard differ".to_owned()),
         count => Err(format!("the replicas of {count} shards differ")),
     }

@@ -51,6 +51,8 @@ mod prefetch;
 mod problems;
 mod pubsub;
 mod ranks;
+mod repair;
+mod replica_digest;
 mod request;
 mod route;
 mod runtime;
@@ -87,6 +89,7 @@ pub use kvorum_catalog::settings::{Conflicts, NamespaceChange, NamespaceSettings
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_of_word, durability_word};
 pub use kvorum_catalog::{Commit, Error, Result};
+pub use kvorum_control::Recovery;
 pub use kvorum_engine::{LevelStats, StoreStats};
 pub use long_pages::PAGE_BYTES;
 pub use long_read::LongRead;
@@ -97,7 +100,9 @@ pub use prefetch::{Fetched, Prefetch};
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
 pub use ranks::RankSettings;
 pub use route::{Held, STALE_AGE_MAX_MS, Served};
-pub use runtime::{ClusterStatus, LeavingStatus, NodeStatus, Nodes, Removal, ReplicaStatus, ShardStatus};
+pub use runtime::{
+    ClusterStatus, LeavingStatus, NodeStatus, Nodes, Removal, ReplicaStatus, ShardStatus, TransferStatus,
+};
 pub use servers::NodeAnswer;
 pub use session::{Outcome, Progress, Request, Session, Transaction, Watched};
 pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};

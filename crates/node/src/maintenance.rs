@@ -2,6 +2,7 @@
 
 use crate::namespaces::Namespace;
 use crate::node::{Inner, Node};
+use crate::repair::{self, Scrubber};
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
@@ -28,6 +29,37 @@ impl Node {
 }
 
 impl Inner {
+    /// Starts the threads for periodic work. Each kind has its own, because any of them may wait for the disk for long.
+    pub(crate) fn start_workers(self: &std::sync::Arc<Inner>) -> Result<()> {
+        let rounds: [(_, _, fn(&Inner)); 3] = [
+            ("upkeep", &self.upkeep, Inner::look_after),
+            ("orphans", &self.sweeper, Inner::sweep),
+            ("watcher", &self.watcher, Inner::watch),
+        ];
+        for (name, worker, round) in rounds {
+            let node = std::sync::Arc::downgrade(self);
+            worker.start(name, move |_| node.upgrade().map(|inner| round(&inner)).is_some())?;
+        }
+        let (node, mut scrubber) =
+            (std::sync::Arc::downgrade(self), Scrubber::new(&self.clock, &self.settings));
+        self.scrubber.start("scrub", move |pause| {
+            // Only the store is held during a scrub, so that dropping the node still ends it.
+            let store = node.upgrade().map(|inner| inner.store.clone());
+            store.map(|store| scrubber.run_if_due(&store, pause)).is_some()
+        })
+    }
+
+    /// Logs the problems that began or ended, and asks for a restart if the store has to be replaced.
+    fn watch(&self) {
+        self.problems();
+        let Some(cluster) = self.cluster.get().filter(|_| !*self.wants_restart.borrow()) else { return };
+        match repair::request_if_needed(self, cluster) {
+            Ok(false) => {}
+            Ok(true) => drop(self.wants_restart.send_replace(true)),
+            Err(error) => tracing::warn!("cannot request the replacement of the damaged store: {error}"),
+        }
+    }
+
     /// A step of the orphan sweep, if one is due. Failures are logged.
     pub(crate) fn sweep(&self) {
         if let Err(error) = self.orphans.step(self, self.cluster.get()) {
@@ -35,10 +67,8 @@ impl Inner {
         }
     }
 
-    /// One round of [`upkeep`](Inner::upkeep) whose failure is logged, and a look at the node's problems.
+    /// One round of [`upkeep`](Inner::upkeep) whose failure is logged.
     pub(crate) fn look_after(&self) {
-        // Problems that began or ended are logged.
-        self.problems();
         self.note_lags();
         if let Err(error) = self.upkeep() {
             // Writers meet the same failure and report it to their clients; here only time is lost.

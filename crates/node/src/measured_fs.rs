@@ -6,6 +6,25 @@ use kvorum_engine::fs::{DirEntry, File, Fs};
 use std::io::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// When the syncs of the log began that have not returned yet.
+#[derive(Default)]
+pub(crate) struct RunningSyncs(parking_lot::Mutex<Vec<Duration>>);
+
+impl RunningSyncs {
+    /// How long the oldest one has been running.
+    pub(crate) fn age(&self, clock: &dyn Clock) -> Duration {
+        self.0.lock().iter().min().map(|begun| clock.monotonic().saturating_sub(*begun)).unwrap_or_default()
+    }
+
+    fn end(&self, begun: Duration) {
+        let mut running = self.0.lock();
+        if let Some(at) = running.iter().position(|other| *other == begun) {
+            running.swap_remove(at);
+        }
+    }
+}
 
 pub(crate) struct MeasuredFs {
     pub(crate) below: Arc<dyn Fs>,
@@ -13,12 +32,14 @@ pub(crate) struct MeasuredFs {
     /// The folder whose files are measured.
     pub(crate) log_dir: PathBuf,
     pub(crate) sync_times: Arc<DurationCounter>,
+    pub(crate) running: Arc<RunningSyncs>,
 }
 
 struct MeasuredFile {
     below: Arc<dyn File>,
     clock: Arc<dyn Clock>,
     sync_times: Arc<DurationCounter>,
+    running: Arc<RunningSyncs>,
 }
 
 impl MeasuredFs {
@@ -30,6 +51,7 @@ impl MeasuredFs {
             below,
             clock: Arc::clone(&self.clock),
             sync_times: Arc::clone(&self.sync_times),
+            running: Arc::clone(&self.running),
         })
     }
 }
@@ -37,7 +59,9 @@ impl MeasuredFs {
 impl File for MeasuredFile {
     fn sync(&self) -> Result<()> {
         let begun = self.clock.monotonic();
+        self.running.0.lock().push(begun);
         let synced = self.below.sync();
+        self.running.end(begun);
         self.sync_times.note(self.clock.monotonic().saturating_sub(begun), 1);
         synced
     }

@@ -8,6 +8,7 @@ use crate::long_pages::OpenReads;
 use crate::orphans::OrphanSweep;
 use crate::prefetch::{Fetched, Prefetch};
 use crate::problems::Ledger;
+use crate::repair::Replacement;
 use crate::route::Batcher;
 use crate::runtime::{Cluster, ClusterStatus};
 use crate::servers::ServerAnswers;
@@ -46,6 +47,10 @@ pub(crate) struct Inner {
     pub(crate) upkeep: Worker,
     pub(crate) orphans: OrphanSweep,
     pub(crate) sweeper: Worker,
+    pub(crate) watcher: Worker,
+    pub(crate) scrubber: Worker,
+    /// Set when the node must be started again to replace its store.
+    pub(crate) wants_restart: tokio::sync::watch::Sender<bool>,
     pub(crate) saves: Arc<Saves>,
     pub(crate) ledger: Ledger,
     /// What it holds ready for a backup of its cluster.
@@ -74,12 +79,39 @@ impl Node {
 
     /// As [`Node::open`], with other parts than the machine's.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
-        let (fs, clock) = (&parts.storage.fs, &parts.storage.clock);
+        let Some(replacement) = Replacement::of(&*parts.storage.fs, &settings) else {
+            return Node::open_once(settings, parts);
+        };
+        replacement.resume()?;
+        match Node::open_once(settings.clone(), parts.clone()) {
+            Err(Error::Unusable(why)) => replacement.run(&why)?,
+            opened => return opened,
+        }
+        Node::open_once(settings, parts)
+    }
+
+    fn open_once(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
+        let fs = &parts.storage.fs;
         backup::refuse_backup(&**fs, &settings.data_dir)?;
         backup::refuse_unfinished(&**fs, &settings.data_dir)?;
         let timings = Timings::default();
         let storage = timings.measured(parts.storage.clone(), &settings);
-        let store = Store::open(&settings.data_dir, store_settings(&settings, &parts), storage)?;
+        let store = match Store::open(&settings.data_dir, store_settings(&settings, &parts), storage) {
+            Err(error @ kvorum_engine::Error::Damaged { .. }) => {
+                return Err(Error::Unusable(error.to_string()));
+            }
+            opened => opened?,
+        };
+        Node::start(settings, parts, store.clone(), timings).map_err(|error| {
+            let error = if store.damage().is_empty() { error } else { Error::Unusable(error.to_string()) };
+            // Other handles may outlive this call, and the directory is about to be moved.
+            drop(store.close());
+            error
+        })
+    }
+
+    fn start(settings: NodeSettings, parts: NodeParts, store: Store, timings: Timings) -> Result<Node> {
+        let (fs, clock, synced_at_open) = (&parts.storage.fs, &parts.storage.clock, store.synced());
         let saves = Saves::open(Arc::clone(fs), &settings.data_dir, Arc::clone(clock))?;
         if settings.cluster.is_none() && control::has_something(&store)? {
             return Err(Error::Invalid(format!(
@@ -94,6 +126,9 @@ impl Node {
             upkeep: Worker::default(),
             orphans: OrphanSweep::default(),
             sweeper: Worker::default(),
+            watcher: Worker::default(),
+            scrubber: Worker::default(),
+            wants_restart: tokio::sync::watch::Sender::new(false),
             saves: Arc::new(saves),
             ledger: Ledger::default(),
             part: Mutex::default(),
@@ -103,18 +138,14 @@ impl Node {
             cluster: OnceLock::new(),
         });
         if let Some(cluster) = &inner.settings.cluster {
-            let started = Cluster::start(&inner.local, cluster, Arc::downgrade(&inner))?;
+            let started = Cluster::start(&inner.local, cluster, synced_at_open, Arc::downgrade(&inner))?;
             inner.scripts.functions.follow(started.control.clone());
             inner.users.follow(started.control.clone());
             inner.other_nodes.follow(started.control.clone());
             let _ = inner.cluster.set(started);
         }
         if background_threads {
-            let node = Arc::downgrade(&inner);
-            inner.upkeep.start(move || node.upgrade().map(|inner| inner.look_after()).is_some())?;
-            // Apart, as it may wait for the disk for long: GC watermarks must not.
-            let node = Arc::downgrade(&inner);
-            inner.sweeper.start(move || node.upgrade().map(|inner| inner.sweep()).is_some())?;
+            inner.start_workers()?;
         }
         Ok(Node { inner })
     }
@@ -149,6 +180,18 @@ impl Node {
             }
             None => std::future::pending().await,
         }
+    }
+
+    /// Waits until the node must be shut down and opened again, because a file with its own state is
+    /// damaged. The next [`Node::open`] then replaces the store with data from the other nodes.
+    pub async fn wants_restart(&self) {
+        // The sender lives as long as this node.
+        let _ = self.inner.wants_restart.subscribe().wait_for(|wanted| *wanted).await;
+    }
+
+    /// Whether [`Node::wants_restart`] has resolved.
+    pub fn is_to_restart(&self) -> bool {
+        *self.inner.wants_restart.borrow()
     }
 
     /// The threads that are to serve this node's clients, because they carry the data between the nodes as well: see
@@ -297,6 +340,8 @@ impl Node {
         }
         self.inner.upkeep.stop();
         self.inner.sweeper.stop();
+        self.inner.watcher.stop();
+        self.inner.scrubber.stop();
         let inner = &*self.inner;
         let mut batch = Batch::new();
         inner.system.put_time(&mut batch, inner.time.now());
@@ -328,6 +373,7 @@ fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
+    store.memtable_bytes = settings.stress.then_some(32 << 10);
     store.background_threads = parts.background_threads;
     store
 }

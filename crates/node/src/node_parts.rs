@@ -4,6 +4,7 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::Parts;
 
 /// The file system, clock and randomness, replaced in simulations and tests.
+#[derive(Clone)]
 pub struct NodeParts {
     /// File system and clock of the store.
     pub storage: Parts,

@@ -24,6 +24,11 @@ pub struct NodeSettings {
     pub max_value_bytes: Option<u64>,
     /// What flushes and compactions may read and write in a second, in bytes; 0: as much as the device gives.
     pub background_bytes_per_second: u64,
+    /// What the background scrub may read in a second, in bytes; 0 switches it off.
+    pub scrub_bytes_per_second: u64,
+    /// For tests: makes rare paths common, by tiny memtables, short grace periods and frequent sweeps.
+    #[doc(hidden)]
+    pub stress: bool,
     /// What a write survives once it is acknowledged. Can be changed at run time: [`Node::set_durability`](crate::Node::set_durability).
     pub durability: Durability,
     /// The name of the available namespace behind `/v0/entity`.
@@ -57,6 +62,8 @@ impl NodeSettings {
             memory_bytes: 256 << 20,
             max_value_bytes: None,
             background_bytes_per_second: 0,
+            scrub_bytes_per_second: 8 << 20,
+            stress: false,
             durability: Durability::Synced,
             entity_namespace: "entity".to_owned(),
             database_shards: SHARDS_DEFAULT,
@@ -76,6 +83,8 @@ impl NodeSettings {
 pub struct ClusterSettings {
     /// Its name, unique in the cluster. A new store under the name of a node that is gone takes its place.
     pub name: String,
+    /// Its failure domain, such as a rack or an availability zone; empty if it has none.
+    pub zone: String,
     /// Where other nodes connect.
     pub listener: PeerListener,
     /// `host:port` at which other nodes reach it; `None`: the listener's address.
@@ -118,6 +127,7 @@ impl ClusterSettings {
     pub fn new(name: impl Into<String>, listener: PeerListener) -> ClusterSettings {
         ClusterSettings {
             name: name.into(),
+            zone: String::new(),
             listener,
             advertise: None,
             resp: String::new(),

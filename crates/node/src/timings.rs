@@ -3,7 +3,7 @@
 use crate::durations::{DurationCounter, HeldUp};
 use crate::expired::ExpiredKeys;
 use crate::lag::Lags;
-use crate::measured_fs::MeasuredFs;
+use crate::measured_fs::{MeasuredFs, RunningSyncs};
 use crate::settings::NodeSettings;
 use kvorum_engine::Parts;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ pub(crate) struct Timings {
     pub(crate) disk_reads: DurationCounter,
     /// How long the device took to sync the log.
     pub(crate) log_syncs: Arc<DurationCounter>,
+    /// The syncs of the log that are in progress.
+    pub(crate) running_syncs: Arc<RunningSyncs>,
     /// For how long writes were held back, because the device was slower.
     pub(crate) stalls: HeldUp,
     /// How far other members are behind.
@@ -32,6 +34,7 @@ impl Timings {
             clock: Arc::clone(&storage.clock),
             log_dir: settings.wal_dir.clone().unwrap_or_else(|| settings.data_dir.join("wal")),
             sync_times: Arc::clone(&self.log_syncs),
+            running: Arc::clone(&self.running_syncs),
         };
         let mut parts = Parts::new(Arc::new(fs), storage.clock);
         parts.expiry_listener = Some(Arc::<ExpiredKeys>::clone(&self.expired));

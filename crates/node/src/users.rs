@@ -29,6 +29,15 @@ impl Node {
         users.control.get().is_none_or(|control| control.map().is_founded() || users.is_stored(1))
     }
 
+    /// Whether changes of the users reach this node: it is alone, or reaches a majority of its cluster.
+    pub fn reaches_majority(&self) -> bool {
+        self.inner
+            .users
+            .control
+            .get()
+            .is_none_or(|control| control.reaches_majority() && !control.is_diverged())
+    }
+
     /// Sets how the rules are compiled that come with scripts. Without it such scripts are refused. Only the first call counts.
     pub fn guard_scripts(
         &self,
@@ -68,17 +77,19 @@ impl Node {
             let node = self.clone();
             return blocking(move || node.inner.local.change_users(&change)).await;
         };
-        let version = match control.change_users(change).await {
-            Ok(Some(version)) => version,
-            Ok(None) => return Ok(false),
+        let seen = change.seen;
+        let (is_made, version) = match control.change_users(change).await {
+            Ok(Some(version)) => (true, version),
+            // The caller tries again, which helps only once this node has newer users.
+            Ok(None) => (false, seen + 1),
             Err(ControlError::Refused(text)) => return Err(Error::Invalid(text)),
             Err(ControlError::Unknown(text)) => return Err(Error::Unknown(text)),
         };
         let mut maps = control.changes();
         let follow = maps.wait_for(|map| map.users.version >= version);
-        // The change has happened, whether or not this node hears of it in time.
+        // The outcome stands, whether or not this node hears of it in time.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
-        Ok(true)
+        Ok(is_made)
     }
 }
 

@@ -11,23 +11,29 @@ const EVERY: Duration = Duration::from_secs(1);
 /// The thread, once it was started. Dropped, it ends after its round.
 #[derive(Default)]
 pub(crate) struct Worker {
-    signal: Arc<Signal>,
+    signal: Arc<Pause>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
+/// Lets the thread wait without delaying its end.
 #[derive(Default)]
-struct Signal {
+pub(crate) struct Pause {
     stopped: Mutex<bool>,
     changed: Condvar,
 }
 
 impl Worker {
     /// Starts the thread. Each second it does `round`, until that answers `false`.
-    pub(crate) fn start(&self, mut round: impl FnMut() -> bool + Send + 'static) -> Result<()> {
+    pub(crate) fn start(
+        &self,
+        name: &str,
+        mut round: impl FnMut(&Pause) -> bool + Send + 'static,
+    ) -> Result<()> {
         let signal = Arc::clone(&self.signal);
-        let run = move || while signal.next() && round() {};
-        let thread = std::thread::Builder::new().name("upkeep".into()).spawn(run);
-        let thread = thread.map_err(|error| Error::Storage(format!("no thread for the upkeep: {error}")))?;
+        let run = move || while signal.wait(EVERY) && round(&signal) {};
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+        let thread =
+            thread.map_err(|error| Error::Storage(format!("cannot start the thread `{name}`: {error}")))?;
         *self.thread.lock() = Some(thread);
         Ok(())
     }
@@ -49,17 +55,17 @@ impl Drop for Worker {
     }
 }
 
-impl Signal {
+impl Pause {
     fn end(&self) {
         *self.stopped.lock() = true;
         self.changed.notify_all();
     }
 
-    /// Waits for the next round; `false` when there is none.
-    fn next(&self) -> bool {
+    /// Waits for this long. Returns `false`, at once, if the thread is to end.
+    pub(crate) fn wait(&self, time: Duration) -> bool {
         let mut stopped = self.stopped.lock();
         if !*stopped {
-            self.changed.wait_for(&mut stopped, EVERY);
+            self.changed.wait_for(&mut stopped, time);
         }
         !*stopped
     }

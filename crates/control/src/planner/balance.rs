@@ -1,90 +1,107 @@
-//! Leaders and shards spread evenly, when nothing else is to be done: one step at a time.
+//! Evens out leaders, and then replicas, when nothing else is to be done.
 
 use super::super::map::{LeaderChange, NodeState, ShardId, ShardRow};
 use super::{Change, Round, SETTLED_MICROS, Watched};
 use kvorum_sync::{Epoch, Members, StoreId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Least time between two steps.
 pub(super) const EVERY_MICROS: u64 = 1_000_000;
-
-/// Members that are moved at the same time.
-const MOVING_MAX: usize = 2;
+/// The most leaders that one step moves. The next step waits until all of them lead.
+const LEADERS_MOVED_MAX: usize = 256;
 
 impl Round<'_> {
-    /// The next step, if a difference of more than one can be made smaller.
-    pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, Watched>) -> Option<Change> {
-        let now = self.view.now;
+    /// The next changes that make the cluster more even.
+    pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, Watched>) -> Vec<Change> {
+        let (map, now) = (self.map, self.view.now);
         let long = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
-        let all_here = self.map.nodes.iter().all(|(store, row)| {
+        let all_here = map.nodes.iter().all(|(store, row)| {
             row.state == NodeState::Left || self.view.alive.get(store).is_some_and(|since| long(*since))
         });
         if !all_here {
-            return None;
+            return Vec::new();
         }
-        let settled =
-            shards.iter().filter(|(_, watched)| watched.led.is_some_and(long)).map(|(shard, _)| *shard);
-        let settled: BTreeSet<ShardId> = settled.collect();
-        self.move_leader(&settled).or_else(|| self.move_member(&settled))
+        // A shard that is getting a replica is left alone: a new epoch would restart the transfer.
+        let is_settled = |(shard, row): &(&ShardId, &ShardRow)| {
+            shards.get(shard).is_some_and(|watched| watched.led.is_some_and(long))
+                && row.learners.as_slice().is_empty()
+                && self.has_majority(row.members())
+        };
+        let settled: Vec<_> = map.shards.iter().filter(is_settled).collect();
+        // The totals come second: while they are far apart, one node would take the odd shard of every namespace.
+        for evens_totals in [false, true] {
+            let leaders = self.move_leaders(&settled, evens_totals);
+            if !leaders.is_empty() {
+                return leaders;
+            }
+        }
+        settled.into_iter().filter_map(|(shard, row)| self.move_member(*shard, row)).collect()
     }
 
     fn is_up(&self, store: StoreId) -> bool {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
     }
 
-    fn move_leader(&mut self, settled: &BTreeSet<ShardId>) -> Option<Change> {
-        let managed = |store: StoreId| self.managed.get(&store).copied().unwrap_or_default();
-        let led =
-            |shard: &ShardId, row: &ShardRow| settled.contains(shard) && self.has_majority(row.members());
-        let settled = self.map.shards.iter().filter(|(shard, row)| led(shard, row));
-        let best = settled.filter_map(|(shard, row)| {
-            let (_, manager) = row.manager()?;
-            let members = row.members().as_slice().iter().copied();
-            // A node that is still receiving data would lead only when it has it: the shard would
-            // be unavailable for so long.
-            let ready = |store: &StoreId| self.is_up(*store) && !self.view.behind.contains(store);
-            let least = members.filter(ready).min_by_key(|store| managed(*store))?;
-            let gain = managed(manager).checked_sub(managed(least))?;
-            Some((gain, shard, row, least))
-        });
-        let (gain, shard, row, least) =
-            best.max_by_key(|(gain, shard, ..)| (*gain, std::cmp::Reverse(**shard)))?;
-        if gain < 2 {
-            return None;
+    /// Moves leaders to nodes that lead fewer shards of their namespace or, with `evens_totals`, as many and fewer in all.
+    fn move_leaders(&mut self, settled: &[(&ShardId, &ShardRow)], evens_totals: bool) -> Vec<Change> {
+        let mut of_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
+        for (shard, row) in &self.map.shards {
+            row.manager()
+                .into_iter()
+                .for_each(|(_, store)| *of_namespace.entry((shard.namespace, store)).or_default() += 1);
         }
-        let members = row.members().clone();
-        Some(self.nominate(*shard, row, Epoch::ZERO, least, members, LeaderChange::Transfer))
-    }
-
-    /// Moves a replica by way of a learner: once that is a member there is one too many, and the
-    /// node with the most replicas loses it.
-    fn move_member(&mut self, settled: &BTreeSet<ShardId>) -> Option<Change> {
-        if self.learning.values().sum::<usize>() >= MOVING_MAX {
-            return None;
-        }
-        let kept = |store: StoreId| self.kept.get(&store).copied().unwrap_or_default();
-        let mut best: Option<(usize, ShardId, StoreId)> = None;
-        let idle = |shard: &ShardId| settled.contains(shard);
-        for (shard, row) in
-            self.map.shards.iter().filter(|(shard, row)| idle(shard) && row.learners.as_slice().is_empty())
-        {
+        let mut changes = Vec::new();
+        for &(&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
-            let others = row.members().as_slice().iter().copied().filter(|store| *store != manager);
-            let Some(most) = others.map(kept).max() else { continue };
-            let free = self
-                .map
-                .nodes
-                .keys()
-                .copied()
-                .filter(|store| !row.everyone().contains(store) && self.is_up(*store));
-            let Some(least) = free.min_by_key(|store| kept(*store)) else { continue };
-            let gain = most.saturating_sub(kept(least));
-            if gain >= 2 && best.is_none_or(|(before, ..)| gain > before) {
-                best = Some((gain, *shard, least));
+            let load = |store: StoreId| {
+                let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
+                (here, self.managed.get(&store).copied().unwrap_or_default())
+            };
+            // A node that is still receiving data would lead only when it has it, and the shard
+            // would be unavailable until then.
+            let is_ready = |store: &StoreId| {
+                self.is_up(*store) && !self.view.behind.contains(store) && self.view.is_sound(shard, *store)
+            };
+            let members = row.members().as_slice().iter().copied();
+            let Some(least) = members.filter(is_ready).min_by_key(|store| load(*store)) else { continue };
+            let (here, in_all) = load(least);
+            if (here + 1, if evens_totals { in_all + 1 } else { usize::MAX }) >= load(manager) {
+                continue;
+            }
+            of_namespace.entry((shard.namespace, manager)).and_modify(|count| *count -= 1);
+            *of_namespace.entry((shard.namespace, least)).or_default() += 1;
+            changes.push(self.nominate(
+                shard,
+                row,
+                Epoch::ZERO,
+                least,
+                row.members().clone(),
+                LeaderChange::Transfer,
+            ));
+            if changes.len() == LEADERS_MOVED_MAX {
+                break;
             }
         }
-        let (_, shard, least) = best?;
-        let last = self.map.shards.get(&shard)?.register.epoch();
-        Some(Change::Learners { shard, last, learners: Members::of(&[least]) })
+        changes
+    }
+
+    /// Adds a learner where a replica would cost less than one of the present ones. Once the learner
+    /// is a member, the most costly member is removed.
+    fn move_member(&mut self, shard: ShardId, row: &ShardRow) -> Option<Change> {
+        let (epoch, manager) = row.manager()?;
+        let members = row.members().as_slice();
+        let candidates: Vec<StoreId> =
+            self.free_nodes(shard, row).filter(|store| self.is_up(*store)).collect();
+        let improvement = |from: StoreId| {
+            let others: Vec<StoreId> = members.iter().copied().filter(|store| *store != from).collect();
+            let (cost, to) = self.spread.cheapest(shard, candidates.iter().copied(), &others)?;
+            let present = self.spread.cost(shard, from, &others);
+            (cost < present).then_some((present, from, to))
+        };
+        let (_, from, to) =
+            members.iter().copied().filter(|store| *store != manager).filter_map(improvement).max()?;
+        self.add_learner(shard, to);
+        self.spread.remove(shard, from);
+        Some(Change::Learners { shard, last: epoch, learners: Members::of(&[to]) })
     }
 }

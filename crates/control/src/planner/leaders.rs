@@ -5,7 +5,7 @@
 //! - Its leader is dead, or a majority of its members misses it. **Never** while a majority of its members hears it: that this node does not
 //!   hear it may be this node's trouble.
 //! - The manager does not get to lead.
-//! - Its node has a disk that is far slower than those of the others, or a clock that is wrong.
+//! - Its node has a far slower disk than the others, a wrong clock or a broken link, or its replica is damaged.
 //!
 //! A node that drains or is removed asks by itself, once nothing that it leads is in flight: so nothing ends unknown.
 //!
@@ -20,6 +20,8 @@ use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 /// A manager that does not lead after so long is replaced. It would have asked before: Sync gives it two seconds.
 const STUCK_MICROS: u64 = 3_000_000;
 
+/// How long a manager may wait for a member that is receiving a transfer. It doubles with each epoch that was no success.
+const TRANSFER_MICROS: u64 = 30_000_000;
 /// Least time between two nominations of a shard; doubles with each epoch that was no success.
 const GAP_MICROS: u64 = 500_000;
 
@@ -115,7 +117,10 @@ impl Round<'_> {
             return Some(Why::Another(Epoch::ZERO));
         }
         let wants = self.view.wants.get(&shard).and_then(|wants| wants.get(&manager));
-        if let Some((above, why)) = wants.filter(|(above, _)| *above >= last.epoch) {
+        let waits = self.waits_for_transfer(shard, last, watched);
+        let is_current =
+            |(above, why): &&(Epoch, Ask)| *above >= last.epoch && !(waits && *why == Ask::NotLeading);
+        if let Some((above, why)) = wants.filter(is_current) {
             return Some(match why {
                 Ask::StaleEpoch | Ask::Serials => Why::Higher(*above),
                 Ask::StepDown(StepDown::Drain) if self.retires(manager) => Why::Drain(*above),
@@ -123,9 +128,12 @@ impl Round<'_> {
             });
         }
         if self.is_heard(shard, last) {
-            let stuck = !last.led && self.view.now.saturating_sub(watched.since) >= STUCK_MICROS;
-            let unfit = last.led && (self.slow.contains(&manager) || self.view.off.contains(&manager));
-            return match (stuck, unfit) {
+            let stuck = !last.led && !waits && self.view.now.saturating_sub(watched.since) >= STUCK_MICROS;
+            let unfit = self.slow.contains(&manager)
+                || self.view.off.contains(&manager)
+                || self.view.has_broken_link(manager)
+                || self.view.is_damaged(shard, manager);
+            return match (stuck, last.led && unfit) {
                 (true, _) => Some(Why::Another(Epoch::ZERO)),
                 (_, true) => Some(Why::Unfit),
                 _ => None,
@@ -133,6 +141,16 @@ impl Round<'_> {
         }
         let gone = self.view.is_dead(manager) || self.is_missed(shard, last);
         gone.then_some(Why::Another(Epoch::ZERO))
+    }
+
+    /// Whether the manager has its data, and lacks a majority until another member has caught up.
+    /// Another nomination would only restart that transfer.
+    fn waits_for_transfer(&self, shard: ShardId, last: &Nomination, watched: &Watched) -> bool {
+        let is_receiving = |store: &StoreId| self.view.is_receiving(shard, *store);
+        let timeout = TRANSFER_MICROS << watched.attempts.min(16);
+        !is_receiving(&last.manager)
+            && last.membership.new.as_slice().iter().any(is_receiving)
+            && self.view.now.saturating_sub(watched.since) < timeout
     }
 
     /// Whether a majority of the acting members hears the leader, or may hear it: of whom nothing is known yet is not counted against it.
@@ -187,7 +205,8 @@ impl Round<'_> {
 
     /// As [`Round::transfer_target`], but only one whose store and clock are good.
     fn fit_target(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
-        self.transfer_target(shard, row, before).filter(|best| !self.unfit.contains_key(best))
+        self.transfer_target(shard, row, before)
+            .filter(|best| !self.unfit.contains_key(best) && self.view.is_sound(shard, *best))
     }
 
     /// The best manager among the members: reachable, on a node that stays, with a correct clock
@@ -204,7 +223,9 @@ impl Round<'_> {
             let managed = self.managed.get(&store).copied().unwrap_or_default();
             (
                 Some(store) == before,
+                !self.view.is_sound(shard, store),
                 self.map.state(store).reluctance(),
+                self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),
                 self.unfit.contains_key(&store),
                 !self.hears_majority(store, members),

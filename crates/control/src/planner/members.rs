@@ -31,6 +31,7 @@ impl Round<'_> {
         }
         let change = self
             .without_left(row, manager)
+            .or_else(|| self.without_damaged(shard, row, manager))
             .or_else(|| self.with_ready(shard, row, epoch))
             .or_else(|| self.without_surplus(shard, row, manager));
         if let Some(members) = change {
@@ -48,6 +49,19 @@ impl Round<'_> {
         self.without(members, gone)
     }
 
+    /// The list without a member that has a damaged file. Its node then deletes the replica, and
+    /// the shard gets a new one like any shard that lacks one.
+    ///
+    /// The epoch change makes sure that the remaining members hold everything. Only one member
+    /// goes at a time, and only while the leader, which will be the source, is undamaged.
+    fn without_damaged(&self, shard: ShardId, row: &ShardRow, manager: StoreId) -> Option<Members> {
+        let members = row.members().as_slice();
+        let damaged = members.iter().copied().find(|store| self.view.is_damaged(shard, *store))?;
+        let is_complete = |store: &StoreId| !self.view.is_rebuilding(shard, *store);
+        let can_spare = members.len() >= self.map.wanted(shard.namespace) && members.iter().all(is_complete);
+        self.without(row.members(), damaged).filter(|_| can_spare && !self.view.is_damaged(shard, manager))
+    }
+
     /// The list with a learner that holds all it needs.
     fn with_ready(&self, shard: ShardId, row: &ShardRow, epoch: Epoch) -> Option<Members> {
         let ready = self.view.ready.get(&shard)?;
@@ -59,22 +73,39 @@ impl Round<'_> {
         learner.filter(|_| room).map(|store| Members::of(&[members.as_slice(), &[store]].concat()))
     }
 
-    /// The list without one surplus member: a doomed one first, then an unreachable one, then the
-    /// one on the node with the most replicas.
-    fn without_surplus(&self, shard: ShardId, row: &ShardRow, manager: StoreId) -> Option<Members> {
-        let members = row.members();
+    /// Decides which replica each shard with one too many will lose, learners included, so that
+    /// further moves are planned for the result.
+    pub(super) fn find_surplus(&mut self) {
+        for (&shard, row) in &self.map.shards {
+            let goes =
+                row.manager().and_then(|(_, manager)| self.least_needed(shard, &row.planned(), manager));
+            if let Some(goes) = goes {
+                self.spread.remove(shard, goes);
+                self.surplus.insert(shard, goes);
+            }
+        }
+    }
+
+    /// The surplus among `stores`, if they are too many: a doomed one first, then an unreachable
+    /// one, then the most costly.
+    fn least_needed(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
         // A manager that is itself the surplus transfers its leadership first.
-        let count = members.as_slice().len() - usize::from(self.is_doomed(manager));
-        if count <= self.map.wanted(shard.namespace) {
+        if stores.len() - usize::from(self.is_doomed(manager)) <= self.map.wanted(shard.namespace) {
             return None;
         }
         let rank = |store: &StoreId| {
-            let kept = self.kept.get(store).copied().unwrap_or_default();
-            (self.is_doomed(*store), !self.view.is_alive(*store), kept, placement::weight(shard, *store))
+            let cost = self.spread.cost(shard, *store, stores);
+            (self.is_doomed(*store), !self.view.is_alive(*store), cost, placement::weight(shard, *store))
         };
-        let others = members.as_slice().iter().copied().filter(|store| *store != manager);
-        let goes = others.max_by_key(rank)?;
-        self.without(members, goes)
+        stores.iter().copied().filter(|store| *store != manager).max_by_key(rank)
+    }
+
+    /// The list without one surplus member.
+    fn without_surplus(&self, shard: ShardId, row: &ShardRow, manager: StoreId) -> Option<Members> {
+        let members = row.members();
+        let otherwise = self.least_needed(shard, members.as_slice(), manager)?;
+        let planned = self.surplus.get(&shard).copied().filter(|store| members.contains(*store));
+        self.without(members, planned.unwrap_or(otherwise))
     }
 
     fn without(&self, members: &Members, gone: StoreId) -> Option<Members> {
@@ -88,7 +119,7 @@ impl Round<'_> {
         let (members, learners) = (row.members(), &row.learners);
         let lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
-            silent >= LEARNER_TIMEOUT_MICROS || !self.can_take(*store)
+            silent >= LEARNER_TIMEOUT_MICROS || !self.can_take(*store) || self.view.is_damaged(shard, *store)
         };
         let kept: Vec<StoreId> = learners.as_slice().iter().copied().filter(|store| !lost(store)).collect();
         if kept.len() < learners.as_slice().len() {
@@ -103,27 +134,36 @@ impl Round<'_> {
         Some(Members::of(&[next]))
     }
 
-    /// A node that can take the shard now: one that drains only if there is no other.
-    pub(super) fn spare(&mut self, shard: ShardId, row: &ShardRow) -> Option<StoreId> {
-        if self.learning.values().sum::<usize>() >= LEARNING_MAX {
-            return None;
-        }
-        let everyone = row.everyone();
-        let free = |store: &StoreId| {
-            self.learning.get(store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
+    /// The best node for a new replica. A draining node is chosen only if there is no other.
+    fn spare(&mut self, shard: ShardId, row: &ShardRow) -> Option<StoreId> {
+        let staying: Vec<StoreId> =
+            row.members().as_slice().iter().copied().filter(|store| !self.is_doomed(*store)).collect();
+        let of = |drains: bool| {
+            let fits = |store: &StoreId| (self.map.state(*store) == NodeState::Draining) == drains;
+            self.spread.cheapest(shard, self.free_nodes(shard, row).filter(fits), &staying)
+        };
+        let (_, chosen) = of(false).or_else(|| of(true))?;
+        self.add_learner(shard, chosen);
+        Some(chosen)
+    }
+
+    /// The nodes that can begin to receive a replica of the shard now.
+    pub(super) fn free_nodes(&self, shard: ShardId, row: &ShardRow) -> impl Iterator<Item = StoreId> {
+        let (everyone, has_room) = (row.everyone(), self.learning.values().sum::<usize>() < LEARNING_MAX);
+        self.map.nodes.keys().copied().filter(move |store| {
+            has_room
+                && self.learning.get(store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
                 && !everyone.contains(store)
                 && self.view.is_alive(*store)
                 && self.can_take(*store)
-        };
-        let of = |drains: bool| {
-            let fits = |store: &StoreId| (self.map.state(*store) == NodeState::Draining) == drains;
-            let candidates = self.map.nodes.keys().copied().filter(free).filter(fits);
-            placement::choose(shard, candidates, &self.kept, 1).into_iter().next()
-        };
-        let chosen = of(false).or_else(|| of(true))?;
-        *self.learning.entry(chosen).or_default() += 1;
-        *self.kept.entry(chosen).or_default() += 1;
-        Some(chosen)
+                // A node reports its damaged replica until it has deleted it.
+                && !self.view.is_damaged(shard, *store)
+        })
+    }
+
+    pub(super) fn add_learner(&mut self, shard: ShardId, store: StoreId) {
+        *self.learning.entry(store).or_default() += 1;
+        self.spread.add(shard, store);
     }
 
     fn can_take(&self, store: StoreId) -> bool {
@@ -132,11 +172,10 @@ impl Round<'_> {
 
     /// Whether a member is to be replaced: its node goes, or was silent for too long.
     fn is_doomed(&self, store: StoreId) -> bool {
-        let silent = self.view.dead.get(&store).map_or(0, |since| self.view.now.saturating_sub(*since));
         match self.map.state(store) {
             NodeState::Leaving | NodeState::Left => true,
             NodeState::Up | NodeState::Down | NodeState::Draining => {
-                silent >= self.config.replace_after_micros
+                self.view.silent_micros(store) >= self.config.replace_after_micros
             }
         }
     }

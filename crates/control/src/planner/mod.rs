@@ -10,6 +10,9 @@ mod nodes;
 #[cfg(test)]
 mod simulation;
 mod slow_disks;
+mod spread;
+#[cfg(test)]
+mod spread_tests;
 #[cfg(test)]
 mod tests;
 
@@ -39,6 +42,14 @@ pub(crate) struct PlannerConfig {
     pub down_after_micros: u64,
     /// A node that is down for so long has its members replaced.
     pub replace_after_micros: u64,
+}
+
+impl PlannerConfig {
+    /// The usual times, or short ones for stress tests.
+    pub(crate) fn new(stress: bool) -> PlannerConfig {
+        let usual = PlannerConfig::default();
+        if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }
+    }
 }
 
 impl Default for PlannerConfig {
@@ -78,8 +89,11 @@ struct Round<'a> {
     unfit: &'a BTreeMap<StoreId, u64>,
     /// Whose disks are far slower than the others'.
     slow: BTreeSet<StoreId>,
-    /// Shards by keeper and by manager, this round's changes included.
-    kept: BTreeMap<StoreId, usize>,
+    /// Where the replicas are, this round's changes included.
+    spread: spread::Spread<'a>,
+    /// The replica that each shard with one too many is going to lose.
+    surplus: BTreeMap<ShardId, StoreId>,
+    /// Shards by manager, this round's changes included.
     managed: BTreeMap<StoreId, usize>,
     /// Learners by node.
     learning: BTreeMap<StoreId, usize>,
@@ -104,12 +118,14 @@ impl Planner {
             config: &self.config,
             unfit: &self.unfit,
             slow: self.slow_disks.slow(view.now).collect(),
-            kept: map.kept(),
+            spread: spread::Spread::of(map, view),
+            surplus: BTreeMap::new(),
             managed: map.managed(),
             learning,
             changes: Vec::new(),
         };
         round.node_states();
+        round.find_surplus();
         let mut quiet = true;
         for (shard, row) in &map.shards {
             if round.changes.len() >= PROPOSAL_CHANGES_MAX {
@@ -127,9 +143,7 @@ impl Planner {
         }
         if quiet && view.now.saturating_sub(self.balanced) >= balance::EVERY_MICROS {
             let moved = round.next_balance(&self.shards);
-            if moved.is_some() {
-                self.balanced = view.now;
-            }
+            self.balanced = view.now;
             round.changes.extend(moved);
         }
         round.changes
@@ -163,7 +177,8 @@ impl Planner {
         }
         self.slow_disks.observe(view);
         let slow = self.slow_disks.slow(now);
-        for store in view.halted.iter().chain(&view.off).copied().chain(slow) {
+        let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);
+        for store in view.halted.iter().chain(&view.off).copied().chain(slow).chain(cut_off) {
             self.unfit.insert(store, now);
         }
         self.unfit.retain(|_, at| now.saturating_sub(*at) < UNFIT_MICROS);

@@ -7,10 +7,10 @@ use super::{Change, Round};
 impl Round<'_> {
     pub(super) fn node_states(&mut self) {
         for (&store, row) in &self.map.nodes {
-            let silent = self.view.dead.get(&store).map_or(0, |since| self.view.now.saturating_sub(*since));
+            let silent = self.view.silent_micros(store);
             let to = match row.state {
                 NodeState::Up if silent >= self.config.down_after_micros => NodeState::Down,
-                NodeState::Down if self.view.is_alive(store) => NodeState::Up,
+                NodeState::Down if self.view.is_running(store) => NodeState::Up,
                 NodeState::Leaving if decommission::leaving(self.map, self.view, store).is_done => {
                     NodeState::Left
                 }

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 /// Syncs that take less are no reason for anything.
 const SLOW_MICROS_MIN: u64 = 100_000;
 
+/// A sync that takes this long is slow even if the other nodes are idle, as they are while they wait for its node.
+const STALLED_MICROS: u64 = 1_000_000;
 /// So many times as slow as the middle one of the other nodes.
 const SLOW_TIMES: u64 = 8;
 
@@ -44,5 +46,8 @@ fn is_slow(view: &View, store: StoreId) -> bool {
     let mut others: Vec<u64> = others.map(|(_, micros)| *micros).collect();
     others.sort_unstable();
     let middle = others.get(others.len() / 2);
-    own >= SLOW_MICROS_MIN && middle.is_some_and(|middle| own >= SLOW_TIMES.saturating_mul(*middle))
+    match middle {
+        Some(middle) => own >= SLOW_MICROS_MIN && own >= SLOW_TIMES.saturating_mul(*middle),
+        None => own >= STALLED_MICROS && view.sync_micros.len() > 1,
+    }
 }

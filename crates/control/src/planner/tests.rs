@@ -28,7 +28,7 @@ pub(super) struct Case {
     pub(super) view: View,
 }
 
-fn info(store: StoreId) -> NodeInfo {
+pub(super) fn info(store: StoreId) -> NodeInfo {
     NodeInfo { name: store.to_string(), peer: format!("{store}:1"), ..NodeInfo::default() }
 }
 

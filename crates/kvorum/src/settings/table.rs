@@ -125,6 +125,15 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "scrub_rate",
+        value: "SIZE",
+        default: "8MiB",
+        help: "What the daily scrub, which compares all files with their checksums, may read in a second; 0 switches it off.",
+        set: |settings, text| bytes_from(text, 0).map(|bytes| settings.scrub_bytes_per_second = bytes),
+        get: |settings| show_bytes(settings.scrub_bytes_per_second),
+        quoted: true,
+    },
+    Setting {
         name: "wal_retention",
         value: "needed|all",
         default: "needed",
@@ -218,6 +227,15 @@ pub(crate) const TABLE: &[Setting] = &[
         help: "Allow DEBUG, for tests.",
         set: |settings, text| yes_no(text).map(|flag| settings.debug_commands = flag),
         get: |settings| show_yes_no(settings.debug_commands),
+        quoted: true,
+    },
+    Setting {
+        name: "stress",
+        value: "yes|no",
+        default: "no",
+        help: "For tests only: makes rare paths common, by tiny write buffers, short grace periods, and frequent sweeps, scrubs and snapshots.",
+        set: |settings, text| yes_no(text).map(|flag| settings.stress = flag),
+        get: |settings| show_yes_no(settings.stress),
         quoted: true,
     },
     Setting {
@@ -387,6 +405,15 @@ pub(crate) const TABLE: &[Setting] = &[
                node under the name and at the peer address of one that is gone takes its place; see also `replace`.",
         set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
         get: |settings| settings.name.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
+        name: "zone",
+        value: "NAME",
+        default: "",
+        help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones.",
+        set: |settings, text| optional(text, node_name).map(|zone| settings.zone = zone),
+        get: |settings| settings.zone.clone().unwrap_or_default(),
         quoted: true,
     },
     Setting {

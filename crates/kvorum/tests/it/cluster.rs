@@ -44,7 +44,7 @@ impl Cluster {
         self.dir.path().join(format!("n{number}"))
     }
 
-    fn start(&self, number: usize) -> Node {
+    pub(crate) fn start(&self, number: usize) -> Node {
         self.start_with(number, &["--peers", &self.list()])
     }
 
@@ -107,7 +107,7 @@ fn write(address: SocketAddr, from: usize, stop: &AtomicBool, acknowledged: &mps
     }
 }
 
-fn check(client: &mut Client, acknowledged: &BTreeSet<usize>) {
+pub(crate) fn check(client: &mut Client, acknowledged: &BTreeSet<usize>) {
     for number in acknowledged {
         let key = format!("key:{number}");
         assert_eq!(patiently(client, &["GET", &key]), Reply::bulk(&number.to_string()), "{key} is lost");
@@ -190,7 +190,7 @@ fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
 }
 
 /// Writes all of the test's keys, and leaves when each of them is acknowledged.
-fn write_all(address: SocketAddr) -> BTreeSet<usize> {
+pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
     let mut client = Client::connect(address);
     let mut write = |number: usize| loop {
         let reply = patiently(&mut client, &["SET", &format!("key:{number}"), &number.to_string()]);

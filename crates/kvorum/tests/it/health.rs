@@ -95,7 +95,7 @@ fn a_node_is_ready_only_while_it_serves() {
     );
     assert_eq!(readiness(&nodes.running[0]).0, 200, "two of three serve");
     let (good, compared) = cluster_command(&nodes.running[0], &["verify"]);
-    assert!(good && compared.contains("16 unknown"), "{compared}");
+    assert!(!good && compared.contains("16 unknown"), "{compared}");
     let (good, drained) = cluster_command(&nodes.running[0], &["drain", "n2"]);
     assert!(good && drained.contains("n2 is down, and leads nothing"), "{drained}");
 

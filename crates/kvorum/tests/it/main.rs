@@ -17,6 +17,7 @@ mod playground;
 mod process;
 mod prompt;
 mod released;
+mod repair;
 mod start;
 mod tidy;
 mod tls;

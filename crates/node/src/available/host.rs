@@ -2,16 +2,15 @@
 
 use crate::local_store::LocalStore;
 use crate::node::Node;
-use crate::orphans::Purged;
 use crate::prefetch::{Fetched, Prefetch, Work};
+use crate::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result, ShardId};
-use kvorum_engine::{Direction, Durability, FoundKind, Store, Tree, View};
+use kvorum_engine::{Durability, Store, Tree};
 use kvorum_leaderless::{Host, NamespaceState};
 use std::sync::Arc;
 use std::time::Duration;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 impl Node {
     pub(crate) fn host(&self) -> Arc<dyn Host> {
@@ -74,39 +73,4 @@ impl Host for LocalStore {
     fn strong_digest(&self, shard: ShardId, at: Option<u64>, expired_ms: u64) -> Result<(u64, Option<u64>)> {
         replica_digest(self, shard, at, expired_ms)
     }
-}
-
-/// The applied index of this node's replica, and the digest of its data at a version. Waits for the
-/// disk.
-fn replica_digest(
-    local: &LocalStore,
-    shard: ShardId,
-    at: Option<u64>,
-    expired_ms: u64,
-) -> Result<(u64, Option<u64>)> {
-    let gone = || Error::Storage("there is no member of this shard here".into());
-    let index = local.shard(shard).ok_or_else(gone)?;
-    let (checkpoint, tree) = {
-        let writer = index.latch();
-        let replica = writer.replica.as_deref().filter(|replica| replica.is_readable()).ok_or_else(gone)?;
-        (replica.applied().op.version(), replica.tree().clone())
-    };
-    let Some(at) = at.filter(|at| *at <= checkpoint) else { return Ok((checkpoint, None)) };
-    let range = match tree.range(.., &View::at(at), Direction::Forward) {
-        Ok(range) => range,
-        Err(kvorum_engine::Error::HistoryGone { .. }) => return Ok((checkpoint, None)),
-        Err(error) => return Err(error.into()),
-    };
-    let mut purged = Purged::read(&tree, &View::at(at))?;
-    let mut digest = 0;
-    for found in range {
-        let (key, found) = found?;
-        if !purged.has(&key, found.version)
-            && found.kind == FoundKind::Value
-            && found.expires_at.is_none_or(|expires_at| expires_at > expired_ms)
-        {
-            digest ^= xxh3_64_with_seed(&key, found.version);
-        }
-    }
-    Ok((checkpoint, Some(digest)))
 }

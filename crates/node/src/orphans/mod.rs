@@ -87,7 +87,7 @@ impl OrphanSweep {
         let now = local.clock.monotonic();
         let mut round = self.round.lock();
         if round.next.is_none() {
-            if round.began.is_some_and(|began| now.saturating_sub(began) < ROUND) {
+            if !local.settings.stress && round.began.is_some_and(|began| now.saturating_sub(began) < ROUND) {
                 return Ok(());
             }
             round.began = Some(now);

@@ -1,7 +1,7 @@
 //! What is wrong with a cluster, as one of its nodes sees it.
 
 use super::Finding;
-use crate::runtime::{ClusterStatus, ShardStatus};
+use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
 use crate::settings::ClusterSettings;
 use kvorum_catalog::problem::Severity;
 use std::time::Duration;
@@ -16,7 +16,10 @@ pub(super) fn look(status: &ClusterStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
     if status.version > 0 {
+        found.extend(catching_up(status));
         found.extend(unreachable(status));
+        found.extend(broken_links(status));
+        found.extend(zones_at_risk(status));
         found.extend(no_control(status));
         found.extend(unserved(status));
         found.extend(under_replicated(status));
@@ -51,24 +54,103 @@ fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
     Some(finding.unless_it_passes_within(FOUND_WITHIN))
 }
 
+/// The other nodes have forgotten writes that this one knows to be committed.
+pub(super) fn diverged(status: &ClusterStatus) -> Option<Finding> {
+    if !status.diverged {
+        return None;
+    }
+    let others = status.nodes.iter().filter(|node| node.id != status.me).map(|node| node.name.as_str());
+    let text = "this node has acknowledged writes that the other nodes have forgotten, as after a rollback of their disks; it keeps its copy and takes no part";
+    let remedy = format!(
+        "to continue from this node's data, stop the others and run here: kvorum cluster recover --dry-run {}. To continue from theirs, restart this node with an empty data directory",
+        others.collect::<Vec<_>>().join(" ")
+    );
+    Some(Finding::new("diverged", Severity::Critical, text, remedy))
+}
+
+/// Stopping another node now could cost a majority, so an orchestrator has to wait.
+fn catching_up(status: &ClusterStatus) -> Option<Finding> {
+    let text = match status.catching_up.filter(|_| !status.diverged)? {
+        0 => "this node has started and is catching up with the others".to_owned(),
+        missing => format!("this node has started and still has to receive replicas of {missing} shards"),
+    };
+    let finding = Finding::new(
+        "catching_up",
+        Severity::Critical,
+        text,
+        "wait; kvorum cluster status shows the transfers",
+    );
+    Some(finding.unless_it_passes_within(Duration::from_secs(3600)))
+}
+
+fn has_broken_link(status: &ClusterStatus, node: &NodeStatus) -> bool {
+    status.broken_links.iter().flatten().any(|name| *name == node.name)
+}
+
+/// The nodes that neither this one nor any that it hears can reach.
+fn down(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| !node.reachable && !has_broken_link(status, node))
+}
+
+fn names_of_down(status: &ClusterStatus, separator: &str) -> String {
+    down(status).map(|node| node.name.as_str()).collect::<Vec<_>>().join(separator)
+}
+
+/// What helps where a majority is missing.
+fn regain_majority(status: &ClusterStatus) -> String {
+    match names_of_down(status, " ") {
+        _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
+        lost if lost.is_empty() => {
+            "wait for the election or the transfers; if a majority of the replicas is gone for good: kvorum cluster recover --dry-run".to_owned()
+        }
+        lost => format!("start {}; if lost for good: kvorum cluster recover --dry-run {lost}", names_of_down(status, ", ")),
+    }
+}
+
 fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
-    status.nodes.iter().filter(|node| !node.reachable).map(|node| {
+    // `remove --force` is refused unless everything has a majority without the node.
+    let voters = status.nodes.iter().filter(|node| node.votes);
+    let is_removable = voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
+        && status
+            .shards
+            .iter()
+            .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2);
+    down(status).map(move |node| {
         let text = format!("the node {} can't be reached at {}", node.name, node.peer);
-        let remedy = format!("start it; if it is gone for good: kvorum cluster remove --force {}", node.name);
+        let remedy = match is_removable {
+            true => format!("start it; if it is gone for good: kvorum cluster remove --force {}", node.name),
+            false => regain_majority(status),
+        };
         let finding = Finding::new("node_unreachable", Severity::Warning, text, remedy).about(&node.name);
         finding.unless_it_passes_within(BRIDGED_WITHIN)
     })
 }
 
+fn broken_links(status: &ClusterStatus) -> Option<Finding> {
+    let links: Vec<String> = status.broken_links.iter().map(|pair| pair.join(" and ")).collect();
+    let text = format!("running nodes cannot reach each other: {}", links.join("; "));
+    let remedy = "repair the network between them; until then, leaders move to nodes that all can reach";
+    (!links.is_empty()).then(|| Finding::new("link_broken", Severity::Warning, text, remedy))
+}
+
+fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
+    let risks: Vec<String> = status
+        .zones_at_risk
+        .iter()
+        .map(|[zone, what]| format!("the loss of zone {zone} would stop {what}"))
+        .collect();
+    let remedy = "use at least three zones; replicas and voters then move by themselves";
+    let finding = Finding::new("zone_holds_majority", Severity::Warning, risks.join("; "), remedy);
+    (!risks.is_empty()).then(|| finding.unless_it_passes_within(Duration::from_secs(300)))
+}
+
 fn no_control(status: &ClusterStatus) -> Option<Finding> {
     let text = "the control plane has no leader: no other node can take over what one leads";
-    let finding = Finding::new(
-        "no_control_plane",
-        Severity::Error,
-        text,
-        "start nodes until more than half of those that vote run",
-    );
-    status.control.is_none().then(|| finding.unless_it_passes_within(BRIDGED_WITHIN))
+    let finding = || Finding::new("no_control_plane", Severity::Error, text, regain_majority(status));
+    // A node that only lacks its link to the leader gets the map through another node.
+    let is_relayed = status.nodes.iter().any(|node| node.id == status.me && has_broken_link(status, node))
+        && down(status).next().is_none();
+    (status.control.is_none() && !is_relayed).then(|| finding().unless_it_passes_within(BRIDGED_WITHIN))
 }
 
 /// Shards without a leader that has a majority. None at all: this node can't serve anything.
@@ -88,12 +170,7 @@ fn unserved(status: &ClusterStatus) -> Option<Finding> {
             ),
         ),
     };
-    let finding = Finding::new(
-        "shard_without_leader",
-        severity,
-        text,
-        "start the nodes that keep them: kvorum cluster status --shards",
-    );
+    let finding = Finding::new("shard_without_leader", severity, text, regain_majority(status));
     Some(finding.unless_it_passes_within(BRIDGED_WITHIN))
 }
 
@@ -109,7 +186,12 @@ fn under_replicated(status: &ClusterStatus) -> Option<Finding> {
         "under_replicated",
         Severity::Warning,
         text,
-        "start the nodes that are down, or add one",
+        match names_of_down(status, ", ") {
+            down if !down.is_empty() => format!("start {down}, or add a node"),
+            _ => {
+                "all nodes run: wait for the transfers, or fix the other problems that are listed".to_owned()
+            }
+        },
     );
     Some(finding.unless_it_passes_within(Duration::from_secs(300)))
 }

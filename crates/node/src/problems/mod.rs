@@ -24,6 +24,8 @@ const TOLD_MAX: usize = 16;
 fn of_node(node: &Inner) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(store::read_only(node));
+    found.extend(store::stalled(node));
+    found.extend(store::damaged(node));
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
     found
@@ -50,8 +52,9 @@ impl Inner {
     /// As [`Node::problems_and_cluster`]. Logs what began and what ended, and lets the other nodes know.
     pub(crate) fn problems(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         let mut found = of_node(self);
-        let own = found.len();
         let cluster = self.cluster.get().map(|cluster| (cluster, cluster.status()));
+        found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
+        let own = found.len();
         if let Some((_, status)) = &cluster {
             found.extend(cluster::look(status));
         }

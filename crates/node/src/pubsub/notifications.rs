@@ -82,7 +82,7 @@ impl PubSub {
 
     /// Invalidates all copies of this node's own clients, and wakes those that wait for elements,
     /// because publications may have been lost.
-    pub(super) fn invalidate_own_copies(&self) {
+    pub(crate) fn invalidate_own_copies(&self) {
         if self.is_followed() {
             self.deliver(Publication::any_written());
         }

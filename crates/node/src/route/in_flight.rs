@@ -32,6 +32,8 @@ pub(super) struct InFlight {
 pub(super) struct ItemOutcomes {
     items: Vec<ItemOutcome>,
     reads: ItemOutcome,
+    /// How many items the replica has accepted.
+    accepted: usize,
     /// The highest item that is committed, of what clients wrote; zero: none.
     pub(super) kept: OpId,
 }
@@ -117,7 +119,7 @@ impl LeaderExecutor<'_> {
             }
         }
         let (whole, met) = (ops.len() == items.len(), rests.met);
-        let last = ops.last().copied().filter(|_| whole);
+        let last = ops.last().copied();
         // Replies whose reads are confirmed wait for nothing.
         let is_ready = rests.wanted
             && items.is_empty()
@@ -137,8 +139,12 @@ impl LeaderExecutor<'_> {
     pub(super) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
         let InFlight { wait, items, reads, ops, met, .. } = in_flight;
         let none = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Kept };
-        let all =
-            |fate: ItemOutcome| ItemOutcomes { items: vec![fate; items], reads: none, kept: OpId::ZERO };
+        let all = |fate: ItemOutcome| ItemOutcomes {
+            items: vec![fate; items],
+            reads: none,
+            accepted: ops.len(),
+            kept: OpId::ZERO,
+        };
         if wait.is_empty() {
             // Nothing was taken, or what was read is confirmed already.
             return all(ItemOutcome::Again);
@@ -163,7 +169,7 @@ impl LeaderExecutor<'_> {
         let met = met.filter(|_| reads == ItemOutcome::Kept);
         // Those that were never proposed.
         fates.resize(items.max(fates.len()), ItemOutcome::Again);
-        ItemOutcomes { items: fates, reads, kept: kept.max(met).unwrap_or(OpId::ZERO) }
+        ItemOutcomes { items: fates, reads, accepted: ops.len(), kept: kept.max(met).unwrap_or(OpId::ZERO) }
     }
 }
 
@@ -195,14 +201,24 @@ impl ItemOutcomes {
         }
     }
 
+    /// The outcomes of a round's commands, in order. Those from the first write that was not
+    /// accepted may have read it, so they are executed again.
+    pub(super) fn of_all(&self, round: Vec<Evaluated>) -> impl Iterator<Item = CommandOutcome> {
+        let valid = round.iter().take_while(|done| done.item.is_none_or(|item| item < self.accepted)).count();
+        round
+            .into_iter()
+            .enumerate()
+            .map(move |(at, done)| if at < valid { self.of(done) } else { CommandOutcome::Again })
+    }
+
     pub(super) fn are_reads_kept(&self) -> bool {
         self.reads == ItemOutcome::Kept
     }
 }
 
 /// Asks whether what was read is committed; answers whether there is capacity for the question.
-/// `last`: the item that carries the time, and `whole`: whether all items were taken, else what was
-/// read may depend on one that was not.
+/// `last`: the last item that was accepted, which carries the time, and `whole`: whether all items
+/// were accepted. If not, only the reads before the first refused item are confirmed.
 fn ask_for_reads(
     replica: &mut ShardReplica,
     wait: &mut Completion<Done>,
@@ -217,7 +233,8 @@ fn ask_for_reads(
         ops.extend(last.filter(|last| !ops.contains(last)));
     }
     let Some(token) = wait.token() else { return false };
-    if whole {
+    if whole || last.is_some() {
+        ops.retain(|op| whole || Some(*op) <= last);
         replica.read(now, token, &ops, out);
     } else {
         out.done.push((token, Done::Again));

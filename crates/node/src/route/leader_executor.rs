@@ -267,6 +267,7 @@ impl LeaderExecutor<'_> {
             match replica.as_deref_mut() {
                 None => Err(NotExecuted::NotLeader(None)),
                 Some(replica) if !replica.leads() => Err(NotExecuted::NotLeader(leader_of(replica))),
+                Some(replica) if self.awaits_successor(replica.tree()) => Err(NotExecuted::Capacity),
                 Some(replica) => {
                     let turn = BatchContext { now: now(), full: full.as_ref() };
                     let answer = work(replica, fetching, turn, &mut out);
@@ -280,6 +281,17 @@ impl LeaderExecutor<'_> {
             self.cluster.execute_effects(self.shard, out);
         }
         answer
+    }
+
+    /// Whether damage has been found in this node's replica.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.node.inner.tree(self.shard).is_some_and(|tree| tree.damage().is_some())
+    }
+
+    /// Whether the replica is damaged and another one is about to take over. Commands then wait for
+    /// that one instead of failing here.
+    fn awaits_successor(&self, tree: &kvorum_engine::Tree) -> bool {
+        tree.damage().is_some() && self.cluster.control.has_successor(self.shard)
     }
 
     fn context<'g>(
@@ -328,6 +340,9 @@ impl LeaderExecutor<'_> {
             let context = EvalContext { replied_bytes, ..self.context(replica, fetching, prefetched, turn)? };
             let epoch = context.next.epoch();
             let commanded = group::commands(&context, rest.iter().copied(), record_key);
+            if self.awaits_successor(replica.tree()) {
+                return Err(NotExecuted::Capacity);
+            }
             let (done, reply_bytes) = (commanded.done, commanded.reply_bytes);
             let is_answer_full = matches!(commanded.stopped, Some(Needs::NextAnswer));
             let in_flight =
@@ -356,6 +371,9 @@ impl LeaderExecutor<'_> {
             let context = self.context(replica, fetching, prefetched, turn)?;
             let epoch = context.next.epoch();
             let (transacted, item, rests) = group::transaction(&context, list, watched, key);
+            if self.awaits_successor(replica.tree()) {
+                return Err(NotExecuted::Capacity);
+            }
             if let Transacted::Blocked(at, needs) = transacted {
                 let blocked = list.get(at..).unwrap_or_default();
                 return Ok(Err((epoch, self.work(replica, fetching, needs, blocked))));
@@ -396,6 +414,10 @@ impl LeaderExecutor<'_> {
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
         match fetched.error.take() {
+            // The caller evaluates again, and is then told to wait for the successor.
+            Some(_) if self.node.inner.tree(self.shard).is_some_and(|tree| self.awaits_successor(tree)) => {
+                Ok(Prefetched::default())
+            }
             Some(error) => Err(error.reply()),
             None => Ok(Prefetched { epoch, fetched, seeds }),
         }

@@ -13,6 +13,7 @@ mod in_flight;
 mod inbound;
 mod leader_executor;
 mod long_reads;
+mod overtaken;
 mod partial_replies;
 mod pipeline;
 mod retry;

@@ -124,7 +124,7 @@ impl LeaderExecutor<'_> {
         for (evaluated, in_flight) in rounds {
             let fates = self.settle(in_flight).await;
             kept = kept.max(fates.kept);
-            all.extend(evaluated.into_iter().map(|done| fates.of(done)));
+            all.extend(fates.of_all(evaluated));
         }
         (kept.version(), all)
     }

@@ -215,6 +215,7 @@ impl Router<'_> {
                 Ok(_) => Setback::Lost,
                 Err(setback) => setback,
             };
+            super::overtaken::fail(part, setback, &mut left, &mut said);
             if left.is_empty() {
                 break;
             }
@@ -251,6 +252,7 @@ impl Router<'_> {
             && options.read != ReadMode::Leader
             && hint.is_none()
             && let Some(answer) = here.read_here(list, options.read == ReadMode::Stale, options.age_ms).await
+            && !here.is_damaged()
         {
             return Ok(answer);
         }
@@ -406,9 +408,10 @@ impl Router<'_> {
 
     /// The error of what was surely not executed.
     pub(super) fn refusal(&self, shard: ShardId) -> ErrorReply {
+        let namespace = self.cluster.control.map().namespace_name(shard.namespace);
         ErrorReply::new(format!(
-            "TRYAGAIN shard {} of namespace {} took no command within {TIMEOUT_MS} ms: nothing was executed",
-            shard.index, shard.namespace
+            "TRYAGAIN shard {} of namespace {namespace} took no command within {TIMEOUT_MS} ms: nothing was executed",
+            shard.index
         ))
     }
 }

@@ -3,7 +3,7 @@
 use super::status::state_word;
 use super::{Cluster, NodeStatus};
 use kvorum_catalog::{Error, Result};
-use kvorum_control::{Change, ControlError, Map, NodeState};
+use kvorum_control::{Change, ControlError, Map, NodeState, Recovery};
 use kvorum_sync::StoreId;
 use serde::Serialize;
 use std::sync::Arc;
@@ -96,6 +96,39 @@ impl Nodes {
         Ok(Removal { node: cluster.set_state(name, NodeState::Left, |_| true).await?, notes })
     }
 
+    /// Succeeds if the control plane and every shard keep a majority of running, up-to-date replicas without this node.
+    ///
+    /// # Errors
+    /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
+    pub fn may_stop(&self, name: &str) -> Result<()> {
+        let control = &self.cluster()?.control;
+        let obstacles = control.obstacles_to_stopping(store_named(&control.map(), name)?);
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        Err(Error::NotNow(format!("{name} may not stop now: {}", obstacles.join("; "))))
+    }
+
+    /// Describes what [`Nodes::recover`] would do, and changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::NotNow`] if a named node is running, or a node that is not named is not.
+    pub fn plan_recovery(&self, lost: &[String]) -> Result<Recovery> {
+        self.cluster()?.control.plan_recovery(lost).map_err(control_error)
+    }
+
+    /// Removes the lost nodes for good, and makes the surviving replicas the members of the control
+    /// plane and of the shards that have no majority without them. Acknowledged writes may be lost.
+    ///
+    /// # Errors
+    /// As [`Nodes::plan_recovery`]; [`Error::Unknown`] if it was not finished and has to be repeated.
+    pub async fn recover(&self, lost: &[String]) -> Result<Recovery> {
+        let recovery = self.cluster()?.control.recover(lost).await.map_err(control_error)?;
+        let (removed, notes) = (recovery.removed.join(", "), recovery.notes.join("; "));
+        tracing::warn!(event = "cluster_recovered", "the cluster was recovered without [{removed}]: {notes}");
+        Ok(recovery)
+    }
+
     fn cluster(&self) -> Result<&Arc<Cluster>> {
         self.cluster.as_ref().ok_or_else(|| Error::NotNow("this node is alone".to_owned()))
     }
@@ -155,10 +188,7 @@ impl Cluster {
                 let why = "more than half of the nodes that vote have to run: kvorum cluster status";
                 Err(ControlError::Unknown(format!("the cluster could not decide it in time: {why}")))
             });
-            changed.map_err(|error| match error {
-                ControlError::Refused(text) => Error::NotNow(text),
-                ControlError::Unknown(text) => Error::Unknown(text),
-            })?;
+            changed.map_err(control_error)?;
             // Done, or the state was another one by then: the map says which.
             let mut maps = self.control.changes();
             let seen = maps.wait_for(|map| map.state(store) != before);
@@ -173,6 +203,13 @@ impl Cluster {
     fn node_status(&self, store: StoreId, name: &str) -> Result<NodeStatus> {
         let node = self.status_of(store);
         node.ok_or_else(|| Error::NoNode(format!("the node `{name}` is gone")))
+    }
+}
+
+fn control_error(error: ControlError) -> Error {
+    match error {
+        ControlError::Refused(text) => Error::NotNow(text),
+        ControlError::Unknown(text) => Error::Unknown(text),
     }
 }
 

@@ -72,7 +72,9 @@ impl Cluster {
             })
         };
         for shard in self.open_shards() {
-            if has_stayer(&shard) && self.leads(shard) && self.has_transfer_target(map, shard) {
+            // This node keeps running, so it counts in the majority that its successor needs.
+            let has_majority = self.lacks_for_majority(map, shard) <= 1;
+            if has_stayer(&shard) && has_majority && self.leads(shard) {
                 self.step(shard, ReplicaInput::StepDown(StepDown::Drain));
             }
         }
@@ -88,10 +90,15 @@ impl Cluster {
 
     /// Whether a majority of the shard's members would be left without this node.
     pub(super) fn has_transfer_target(&self, map: &Map, shard: ShardId) -> bool {
-        let Some(row) = map.shards.get(&shard) else { return false };
+        self.lacks_for_majority(map, shard) == 0
+    }
+
+    /// How many members a majority needs beyond the other ones that can be reached.
+    fn lacks_for_majority(&self, map: &Map, shard: ShardId) -> usize {
+        let Some(row) = map.shards.get(&shard) else { return usize::MAX };
         let members = row.acting();
         let others =
             members.as_slice().iter().filter(|store| **store != self.me && self.transport.is_up(**store));
-        others.count() >= members.majority()
+        members.majority().saturating_sub(others.count())
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{Cluster, Halt};
 use kvorum_catalog::ShardId;
-use kvorum_control::{Map, Report, ShardRow};
-use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole, ShardReplica};
+use kvorum_control::{Report, ShardRow};
+use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
 use std::sync::Arc;
 
@@ -54,13 +54,19 @@ impl Cluster {
             self.follow();
         }
         let halted = self.halt.lock().is_some();
-        self.control.report(&Report::StoreState { sync_micros: self.group_commit.sync_micros(), halted });
+        let running_micros =
+            u64::try_from(self.running_syncs.age(&*self.clock).as_micros()).unwrap_or(u64::MAX);
+        let sync_micros = self.group_commit.sync_micros().max(running_micros);
+        self.control.report(&Report::StoreState { sync_micros, halted });
+        if self.control.is_diverged() && !self.open.lock().is_empty() {
+            self.reconcile.notify_one();
+        }
         let map = self.control.map();
         self.retire(&map);
         let remaining = if map.is_leaving(self.me) { self.available.remaining() } else { None };
         self.control.report(&Report::Remaining(remaining));
-        let is_behind = self.open_shards().into_iter().any(|shard| self.is_behind(shard, &map));
-        self.control.report(&Report::Behind(is_behind));
+        self.report_replicas(&map);
+        self.invalidate_for_unreached_writers(&map);
         for shard in self.open_shards() {
             if let Some(report) = self.unresponsive_leader(shard) {
                 self.control.report(&report);
@@ -79,16 +85,6 @@ impl Cluster {
         let is_alone = matches!(replica.role(), ReplicaRole::Alone { .. });
         let (epoch, at) = (replica.promised(), replica.applied().op);
         is_alone.then_some(Report::LeaderMissing { shard, epoch, at })
-    }
-
-    /// Whether the own member counts, and has yet to get what the others have.
-    fn is_behind(&self, shard: ShardId, map: &Map) -> bool {
-        let counts = map.shards.get(&shard).is_some_and(|row| row.members().contains(self.me));
-        counts
-            && self
-                .table
-                .shard(shard)
-                .is_some_and(|index| index.latch().replica.as_deref().is_some_and(ShardReplica::is_behind))
     }
 
     fn look_at_learners(&self, shard: ShardId, row: &ShardRow) {

@@ -19,17 +19,21 @@ mod group_commit;
 mod halt;
 mod health_checks;
 mod inbound;
+mod inquirer;
 mod jobs;
+pub(crate) mod known_peers;
 mod led_shards;
 mod outbound;
 mod own_thread;
 mod reconcile;
+mod replica_report;
 mod replicas;
 mod start;
 mod status;
 #[cfg(test)]
 mod tests;
 mod ticks;
+mod unreached_writers;
 
 pub use admin::{Nodes, Removal};
 pub(crate) use completions::{Completion, Completions};
@@ -37,10 +41,11 @@ pub(crate) use completions::{Completion, Completions};
 pub(crate) use control_links::ControlLinks;
 pub(crate) use halt::Halt;
 pub(crate) use inbound::{Answering, refuse};
+pub(crate) use inquirer::Inquirer;
 pub(crate) use kvorum_catalog::boot_time::now;
 pub(crate) use outbound::with_data;
 pub(crate) use start::store_id;
-pub use status::{ClusterStatus, LeavingStatus, NodeStatus, ReplicaStatus, ShardStatus};
+pub use status::{ClusterStatus, LeavingStatus, NodeStatus, ReplicaStatus, ShardStatus, TransferStatus};
 
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
@@ -105,6 +110,14 @@ pub(crate) struct Cluster {
     users_stored: AtomicU64,
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
+    clock: Arc<dyn kvorum_engine::Clock>,
+    running_syncs: Arc<crate::measured_fs::RunningSyncs>,
+    shard_sizes: Mutex<replica_report::ShardSizes>,
+    /// The addresses in the file of known peers.
+    known_peers: Mutex<Option<Vec<String>>>,
+    unreached_writers: Mutex<unreached_writers::UnreachedWriters>,
+    /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
+    has_caught_up: std::sync::atomic::AtomicBool,
     reached: Reached,
     led: LedShards,
     reconcile: Notify,

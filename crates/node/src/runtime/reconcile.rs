@@ -50,7 +50,9 @@ impl Cluster {
         let mut more = map.namespaces.iter().any(|(id, row)| self.wants_namespace(*id, row));
         more |= map.functions.version > self.functions_noted.load(Relaxed);
         more |= map.users.version > self.users_stored.load(Relaxed);
+        more |= self.unwritten_peers(&map).is_some();
         match self.standalone.replication_mode() {
+            _ if self.control.is_diverged() => return more,
             ReplicationMode::Unknown => return more || map.is_founded(),
             ReplicationMode::Standalone => return more | !self.run_standalone(&map),
             ReplicationMode::Replicated => {}
@@ -68,6 +70,12 @@ impl Cluster {
 
     /// Opens and closes what the map asks for. Blocks.
     pub(super) fn make_true(self: &Arc<Self>, local: &LocalStore, map: &Map) -> Result<()> {
+        self.write_known_peers(map);
+        if self.control.is_diverged() {
+            // The data stays as it is until an operator has decided.
+            self.open_shards().into_iter().for_each(|shard| self.close_replica(shard));
+            return Ok(());
+        }
         self.install_all(local, map)?;
         if let Some(map) = self.grouped(local, map)? {
             self.install_all(local, &map)?;
@@ -75,6 +83,23 @@ impl Cluster {
         }
         self.follow();
         Ok(())
+    }
+
+    /// The addresses of the other nodes, if the file of known peers does not have them yet.
+    fn unwritten_peers(&self, map: &Map) -> Option<Vec<String>> {
+        let others = map.addresses().into_iter().filter(|(store, _)| *store != self.me);
+        let addresses: Vec<String> = others.map(|(_, address)| address).collect();
+        (map.nodes.contains_key(&self.me) && self.known_peers.lock().as_ref() != Some(&addresses))
+            .then_some(addresses)
+    }
+
+    fn write_known_peers(&self, map: &Map) {
+        let Some(addresses) = self.unwritten_peers(map) else { return };
+        match super::known_peers::write(&*self.fs, self.store.path(), &addresses) {
+            Ok(()) => *self.known_peers.lock() = Some(addresses),
+            // The file is needed only after damage, so a full disk must not hold up the replicas for it.
+            Err(error) => tracing::debug!("could not write the addresses of the other nodes: {error}"),
+        }
     }
 
     fn install_all(&self, local: &LocalStore, map: &Map) -> Result<()> {
@@ -94,20 +119,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the first error, after it has tried all shards.
     fn open_and_close(self: &Arc<Self>, map: &Map) -> Result<()> {
+        let mut outcome = Ok(());
         for (shard, row) in &map.shards {
-            match (self.has_replica(*shard), row.everyone().contains(&self.me)) {
-                (false, true) => self.open_replica(*shard, row)?,
-                (true, true) => {}
+            let done = match (self.has_replica(*shard), row.everyone().contains(&self.me)) {
+                // A replica that is too damaged to be opened is reported and replaced like any damaged one.
+                (false, true) => {
+                    self.open_replica(*shard, row).or_else(|error| match self.is_damaged(*shard) {
+                        true => Ok(()),
+                        false => Err(error),
+                    })
+                }
+                (true, true) => Ok(()),
                 (is_here, false) => {
                     if is_here {
                         self.close_replica(*shard);
                     }
-                    self.leave(*shard, row)?;
+                    self.leave(*shard, row)
                 }
-            }
+            };
+            outcome = outcome.and(done);
         }
-        Ok(())
+        outcome
     }
 
     fn wants_namespace(&self, id: u16, row: &NamespaceRow) -> bool {

@@ -93,9 +93,14 @@ impl Cluster {
                 ControlReport::LeaderMissing { epoch, at } => Report::LeaderMissing { shard, epoch, at },
             });
         }
-        for alarm in out.alarms {
-            let (name, what) = (self.name_of_shard(shard), self.explain(&alarm));
-            tracing::error!(event = "replica_differs", shard = name, "the shard {name}: {what}");
+        out.alarms.into_iter().for_each(|alarm| self.log_alarm(shard, alarm));
+        if let Some(applied) = out.forgotten.filter(|_| !self.control.is_diverged()) {
+            let name = self.name_of_shard(shard);
+            tracing::warn!(
+                shard = name,
+                "the shard {name} is committed here up to {applied}, but its new leader lacks that"
+            );
+            self.control.mark_diverged();
         }
         if out.led {
             self.led.add(shard);
@@ -112,18 +117,24 @@ impl Cluster {
         format!("{}/{}", namespace.unwrap_or_else(|| shard.namespace.to_string()), shard.index)
     }
 
-    fn explain(&self, alarm: &Alarm) -> String {
+    fn log_alarm(&self, shard: ShardId, alarm: Alarm) {
+        let shard = self.name_of_shard(shard);
         match alarm {
-            Alarm::Digests(op) => {
-                format!(
-                    "its replicas differ at {op}, and no majority says which is right: kvorum cluster verify"
-                )
-            }
+            Alarm::Digests(op) => tracing::error!(
+                event = "replica_differs",
+                shard,
+                "the shard {shard}: its replicas differ at {op}, and no majority says which is right: kvorum cluster verify"
+            ),
             Alarm::Quarantined(store, op) => {
-                let node = self.control.name(*store);
-                format!("the replica of {node} differs from the others at {op}, and is made anew")
+                let node = self.control.name(store);
+                tracing::error!(
+                    event = "replica_differs",
+                    shard,
+                    "the shard {shard}: the replica of {node} differs from the others at {op}, and is made anew"
+                );
             }
-            Alarm::NoSource => "no other node can give this one its data".to_owned(),
+            // The leader soon names a newer target. A replica that stays behind is listed as a problem.
+            Alarm::NoSource => tracing::debug!(shard, "no replica could serve a transfer; it is tried again"),
         }
     }
 

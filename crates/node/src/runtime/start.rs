@@ -13,7 +13,9 @@ use crate::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
-use kvorum_control::{Control, ControlParts, NamespaceRow, NodeInfo, PROTOCOL};
+use kvorum_control::{
+    Bootstrap as ControlBootstrap, Control, ControlParts, NamespaceRow, NodeInfo, PROTOCOL,
+};
 use kvorum_leaderless::{Host, LeaderlessService};
 use kvorum_replica::{HardStates, ReplicaConfig, ReplicaInput};
 use kvorum_sync::{Epoch, StoreId};
@@ -61,7 +63,7 @@ fn lanes(threads: usize) -> u8 {
     u8::try_from(threads).unwrap_or(LANES_MAX).clamp(default, LANES_MAX)
 }
 
-fn transport_settings(settings: &ClusterSettings, seed: u64) -> TransportSettings {
+pub(super) fn transport_settings(settings: &ClusterSettings, seed: u64) -> TransportSettings {
     TransportSettings {
         secret: settings.secret.as_deref().and_then(Secret::of),
         tls: settings.tls.as_ref().map(tls),
@@ -78,6 +80,7 @@ impl Cluster {
     pub(crate) fn start(
         local: &Arc<LocalStore>,
         settings: &ClusterSettings,
+        synced_at_open: u64,
         answering: impl Answering,
     ) -> Result<Arc<Cluster>> {
         let (begun, has_data) = what_is_there(local, settings)?;
@@ -100,21 +103,32 @@ impl Cluster {
         let stopped = watch::Sender::new(false);
         let control_links = ControlLinks::new(transport.clone(), identity);
         // What holds something stays as it is.
-        let is_founder = !begun && !has_data && !matches!(settings.bootstrap, Bootstrap::Join(_));
+        let bootstrap = bootstrap(local, settings, begun);
+        let is_founder =
+            !begun && !has_data && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
         let rows = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
-        let parts = control_parts(local, settings, control_links, (boot, rows));
+        let parts = control_parts(local, settings, control_links, bootstrap, (boot, synced_at_open, rows));
         let started = start_control(parts, transport.control_thread(), stopped.subscribe());
         let (control, control_ended) = started.map_err(|error| {
             transport.stop();
-            if error.kind() == io::ErrorKind::ResourceBusy {
-                return Error::Invalid(format!("{}: {error}", local.settings.data_dir.display()));
-            }
-            failed("the control plane", &error)
+            refused_start(local, &error)
         })?;
-        let host: Arc<dyn Host> = Arc::clone(local) as _;
+        let cluster = Cluster::assemble(local, (transport, control), stopped, control_ended)?;
+        inbound.open(&cluster);
+        cluster.start_threads(local)?;
+        Ok(cluster)
+    }
+
+    fn assemble(
+        local: &Arc<LocalStore>,
+        (transport, control): (Transport, Control),
+        stopped: watch::Sender<bool>,
+        control_ended: mpsc::Receiver<()>,
+    ) -> Result<Arc<Cluster>> {
+        let (me, host) = (store_id(local.store_id), Arc::clone(local) as Arc<dyn Host>);
         let available =
             LeaderlessService::open(&host, &local.system, me, control.clone(), transport.clone())?;
-        let cluster = Arc::new(Cluster {
+        Ok(Arc::new(Cluster {
             me,
             standalone: Arc::clone(&local.standalone_mode),
             transferred: Default::default(),
@@ -141,16 +155,19 @@ impl Cluster {
             users_stored: Default::default(),
             following: Mutex::default(),
             halt: Mutex::default(),
+            clock: Arc::clone(&local.clock),
+            running_syncs: Arc::clone(&local.timings.running_syncs),
+            shard_sizes: Mutex::default(),
+            known_peers: Mutex::default(),
+            unreached_writers: Mutex::default(),
+            has_caught_up: Default::default(),
             reached: Default::default(),
             led: Default::default(),
             reconcile: Default::default(),
             stopped,
             control_ended: Mutex::new(control_ended),
             threads: Mutex::default(),
-        });
-        inbound.open(&cluster);
-        cluster.start_threads(local)?;
-        Ok(cluster)
+        }))
     }
 
     fn start_threads(self: &Arc<Self>, local: &Arc<LocalStore>) -> Result<()> {
@@ -243,14 +260,41 @@ fn tls(files: &PeerTls) -> TlsSettings {
 fn member_config(local: &LocalStore) -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(local.settings.memory_bytes);
     config.core.time_lead_ms = Time::lead_ms(local.settings.max_clock_skew_ms);
+    if local.settings.stress {
+        // A replica that is away for a few seconds then needs a transfer of files, in many pieces.
+        (config.core.retain_items, config.core.small_gap_items) = (8, 16);
+        (config.tombstone_micros, config.piece_bytes) = (1_000_000, 8 << 10);
+    }
     config
+}
+
+/// A new store beside a list of known peers replaces one that was set aside, and must never found a cluster of its own.
+fn bootstrap(local: &LocalStore, settings: &ClusterSettings, begun: bool) -> ControlBootstrap {
+    let peers = super::known_peers::read(&*local.fs, &local.settings.data_dir, settings);
+    match &settings.bootstrap {
+        _ if !begun && !peers.is_empty() => ControlBootstrap::Rejoin(peers),
+        Bootstrap::Alone => ControlBootstrap::Alone,
+        Bootstrap::Peers(peers) => ControlBootstrap::Peers(peers.clone()),
+        Bootstrap::Join(address) => ControlBootstrap::Join(address.clone()),
+    }
+}
+
+fn refused_start(local: &LocalStore, error: &io::Error) -> Error {
+    if error.get_ref().is_some_and(|error| error.is::<kvorum_control::RolledBack>()) {
+        return Error::Unusable(error.to_string());
+    }
+    if error.kind() == io::ErrorKind::ResourceBusy {
+        return Error::Invalid(format!("{}: {error}", local.settings.data_dir.display()));
+    }
+    failed("the control plane", error)
 }
 
 fn control_parts(
     local: &LocalStore,
     settings: &ClusterSettings,
     control_links: ControlLinks,
-    (boot, namespaces): (u64, BTreeMap<u16, NamespaceRow>),
+    bootstrap: ControlBootstrap,
+    (boot, synced_at_open, namespaces): (u64, u64, BTreeMap<u16, NamespaceRow>),
 ) -> ControlParts {
     let info = NodeInfo {
         name: settings.name.clone(),
@@ -270,11 +314,10 @@ fn control_parts(
         me: store_id(local.store_id),
         boot,
         info,
-        bootstrap: match &settings.bootstrap {
-            Bootstrap::Alone => kvorum_control::Bootstrap::Alone,
-            Bootstrap::Peers(peers) => kvorum_control::Bootstrap::Peers(peers.clone()),
-            Bootstrap::Join(address) => kvorum_control::Bootstrap::Join(address.clone()),
-        },
+        bootstrap,
+        zone: settings.zone.clone(),
+        synced_at_open,
+        stress: local.settings.stress,
         replaces: settings.replaces,
         namespaces,
         functions: local.scripts.functions.newest().libraries().clone(),

@@ -4,11 +4,12 @@ use super::Cluster;
 use crate::standalone::ReplicationMode;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
-use kvorum_control::{ControlStatus, Leaving, Map, NodeRow, NodeState, ShardRow};
+use kvorum_control::{ControlStatus, Health, Leaving, Map, NodeRow, NodeState, ShardRow, Transfer};
 use kvorum_replica::{self as shard, ReplicaRole};
 use kvorum_sync::{OpId, StoreId};
 use serde::Serialize;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A cluster as one of its nodes sees it.
 #[derive(Debug, Clone, Serialize)]
@@ -28,10 +29,38 @@ pub struct ClusterStatus {
     pub trouble: Option<String>,
     /// Whether the nodes' clocks differ while no majority of them agrees.
     pub clocks_differ: bool,
+    /// Whether this node holds committed data that the other nodes have forgotten.
+    pub diverged: bool,
+    /// How many replicas this node still has to receive after its start; `None` once it has caught up.
+    pub catching_up: Option<usize>,
+    /// Pairs of running nodes that cannot reach each other.
+    pub broken_links: Vec<[String; 2]>,
+    /// The zones whose loss would stop something, each with a description of what would stop.
+    pub zones_at_risk: Vec<[String; 2]>,
+    /// The replicas that are being sent from one node to another.
+    pub transfers: Vec<TransferStatus>,
     /// All nodes that have not left, by name.
     pub nodes: Vec<NodeStatus>,
     /// All shards of namespaces in use, in order.
     pub shards: Vec<ShardStatus>,
+}
+
+/// A replica on its way to another node.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct TransferStatus {
+    /// The namespace and the index of the shard, such as `orders/3`.
+    pub shard: String,
+    /// The name of the sending node.
+    pub from: String,
+    /// The name of the receiving node.
+    pub to: String,
+    /// Bytes sent so far.
+    pub sent_bytes: u64,
+    /// An estimate of the bytes that remain. A transfer of recent changes ends sooner.
+    pub left_bytes: u64,
+    /// The time for these at the rate so far; `None` before the first byte.
+    pub left_seconds: Option<u64>,
 }
 
 /// A node.
@@ -42,6 +71,8 @@ pub struct NodeStatus {
     pub id: String,
     /// Its name.
     pub name: String,
+    /// Its zone; empty if it has none, or if it has not been heard since this node started.
+    pub zone: String,
     /// Where other nodes reach it.
     pub peer: String,
     /// Its RESP door; empty: none.
@@ -61,7 +92,7 @@ pub struct NodeStatus {
     pub clock_ahead_ms: Option<i64>,
     /// Whether its clock is wrong: it is to lead nothing until that is set right.
     pub clock_wrong: bool,
-    /// Shards that it keeps.
+    /// Shards of which it has a complete replica.
     pub members: usize,
     /// Shards that it leads, or is named to lead.
     pub leads: usize,
@@ -101,7 +132,7 @@ pub struct ShardStatus {
     /// until the shard's members are changed: it is listed by its id, because its name may be that
     /// of the node that replaced it.
     pub members: Vec<String>,
-    /// How many of them can be reached and take writes.
+    /// How many of them can be reached, take writes, and are not waiting for a transfer.
     pub replicas: usize,
     /// How many there should be.
     pub wanted: usize,
@@ -173,14 +204,25 @@ impl Cluster {
         let control = self.control.status();
         let name = |store: StoreId| name_of(&map, store);
         let writable = self.writable(&control);
-        let mut nodes = self.nodes_of(&map, &control);
+        let health = self.control.health();
+        let mut nodes = self.nodes_of(&map, &control, &health);
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         ClusterStatus {
             cluster: map.cluster.to_string(),
             version: map.version,
             me: id(self.me),
-            control: control.leader.map(name),
+            // A leader that has lost its majority still believes that it leads.
+            control: control.leader.filter(|_| health.has_majority).map(name),
+            diverged: self.control.is_diverged(),
+            catching_up: self.catching_up(),
+            broken_links: health.broken_links.iter().map(|(one, other)| [name(*one), name(*other)]).collect(),
+            zones_at_risk: health.zones_at_risk.iter().cloned().map(Into::into).collect(),
+            transfers: health
+                .transfers
+                .iter()
+                .map(|(from, transfer)| transfer_status(&map, *from, transfer))
+                .collect(),
             trouble: control.trouble,
             clocks_differ: self.control.clocks().is_undecided(),
             halted: self.halt.lock().as_ref().map(|halt| halt.reason().to_owned()),
@@ -188,9 +230,21 @@ impl Cluster {
             shards: map
                 .shards
                 .iter()
-                .map(|(shard, row)| self.shard_status(&map, &writable, *shard, row))
+                .map(|(shard, row)| self.shard_status(&map, (&writable, &health), *shard, row))
                 .collect(),
         }
+    }
+
+    fn catching_up(&self) -> Option<usize> {
+        if self.has_caught_up.load(Relaxed)
+            || self.standalone.replication_mode() == ReplicationMode::Standalone
+        {
+            self.has_caught_up.store(true, Relaxed);
+            return None;
+        }
+        let missing = self.control.catching_up();
+        self.has_caught_up.store(missing.is_none(), Relaxed);
+        missing
     }
 
     /// What is wrong with the other nodes that can be reached, by their own word.
@@ -223,11 +277,19 @@ impl Cluster {
     pub(super) fn status_of(&self, store: StoreId) -> Option<NodeStatus> {
         let control = self.control.status();
         let id = id(store);
-        self.nodes_of(&control.map, &control).into_iter().find(|node| node.id == id)
+        self.nodes_of(&control.map, &control, &self.control.health()).into_iter().find(|node| node.id == id)
     }
 
-    fn nodes_of(&self, map: &Map, control: &ControlStatus) -> Vec<NodeStatus> {
-        let (kept, managed) = (map.kept(), map.managed());
+    fn nodes_of(&self, map: &Map, control: &ControlStatus, health: &Health) -> Vec<NodeStatus> {
+        let (mut kept, managed) = (std::collections::BTreeMap::new(), map.managed());
+        for (shard, row) in &map.shards {
+            let complete = row
+                .acting()
+                .as_slice()
+                .iter()
+                .filter(|store| !health.incomplete.contains(&(*shard, **store)));
+            complete.for_each(|store| *kept.entry(*store).or_insert(0) += 1);
+        }
         let clocks = self.control.clocks();
         let wrong = clocks.off();
         let leaving = |store: &StoreId| {
@@ -244,6 +306,7 @@ impl Cluster {
         let node = |(store, row): (&StoreId, &NodeRow)| NodeStatus {
             id: id(*store),
             name: row.info.name.clone(),
+            zone: control.nodes.get(store).map(|node| node.zone.clone()).unwrap_or_default(),
             peer: row.info.peer.clone(),
             resp: row.info.resp.clone(),
             resp_cluster: row.info.resp_cluster.clone(),
@@ -263,14 +326,16 @@ impl Cluster {
     fn shard_status(
         &self,
         map: &Map,
-        writable: &BTreeSet<StoreId>,
+        (writable, health): (&BTreeSet<StoreId>, &Health),
         shard: ShardId,
         row: &ShardRow,
     ) -> ShardStatus {
         let names = |stores: &[StoreId]| stores.iter().map(|store| name_of(map, *store)).collect();
         let namespace = map.namespaces.get(&shard.namespace);
         let (acting, here) = (row.acting(), self.replica_status(shard));
-        let replicas = acting.as_slice().iter().filter(|store| writable.contains(store)).count();
+        let counts =
+            |store: &&StoreId| writable.contains(store) && !health.incomplete.contains(&(shard, **store));
+        let replicas = acting.as_slice().iter().filter(counts).count();
         let leads = |store: StoreId| {
             let role = here.as_ref().map(|replica| replica.role);
             // A member of this node knows better than the map, which is behind: after a restart of all nodes, above all.
@@ -302,6 +367,22 @@ impl Cluster {
             }
             None => None,
         }
+    }
+}
+
+fn transfer_status(map: &Map, from: StoreId, transfer: &Transfer) -> TransferStatus {
+    let Transfer { shard, to, sent_bytes, total_bytes, millis } = *transfer;
+    let left_bytes = total_bytes.saturating_sub(sent_bytes);
+    TransferStatus {
+        shard: format!("{}/{}", map.namespace_name(shard.namespace), shard.index),
+        from: name_of(map, from),
+        to: name_of(map, to),
+        sent_bytes,
+        left_bytes,
+        left_seconds: left_bytes
+            .saturating_mul(millis)
+            .checked_div(sent_bytes)
+            .map(|millis| millis.div_ceil(1000)),
     }
 }
 

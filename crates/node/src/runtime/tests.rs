@@ -8,10 +8,12 @@ mod clocks;
 mod conflicts;
 mod control_links;
 mod full;
+mod hung_syncs;
 mod long_replies;
 mod lost_outcome;
 mod one_shard;
 mod two_nodes;
+mod unreached_writers;
 
 use crate::node::{Node, NodeParts};
 use crate::runtime::ClusterStatus;

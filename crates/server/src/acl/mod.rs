@@ -15,6 +15,7 @@ mod renewal;
 mod rights;
 mod script;
 mod selector;
+mod staleness;
 mod table;
 mod user;
 
@@ -26,6 +27,8 @@ pub(crate) use rights::{Below, Denied, Namespace, Rights};
 pub(crate) use script::guard_of;
 pub(crate) use table::UserTable;
 pub(crate) use user::{DEFAULT, User, has_short_password, is_name, merged, same};
+
+pub(crate) use staleness::STALE_USERS;
 
 use crate::settings::ServerSettings;
 use kvorum_model::{CommandSpec, ErrorReply, Flags};
@@ -40,12 +43,19 @@ pub(crate) struct Acl {
     pub(crate) log: AclLog,
     /// Set while the users are still to be read from `users_file`: no client may do anything until then.
     is_awaited: AtomicBool,
+    /// Set while the node has been cut off from its cluster for too long to trust its users.
+    is_stale: AtomicBool,
 }
 
 impl Acl {
     /// The present users.
     pub(crate) fn table(&self) -> Arc<UserTable> {
         Arc::clone(&self.table.read())
+    }
+
+    /// Whether this user is refused because the node may have missed a change to it.
+    pub(crate) fn is_stale(&self, user: &[u8]) -> bool {
+        self.is_stale.load(Relaxed) && user != DEFAULT
     }
 
     /// Whether the users are still to be read from a file.

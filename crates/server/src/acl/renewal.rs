@@ -31,10 +31,12 @@ pub(crate) async fn change<T>(
         renew(shared);
         let table = shared.acl.table();
         let (rows, result) = make(&table)?;
-        if rows.is_empty() {
+        if rows.is_empty() && !shared.node.is_clustered() {
             return Ok(result);
         }
-        let change = UsersChange { seen: table.version, rows, next: None };
+        // This node's table may be out of date, so even "nothing to change" needs the cluster's confirmation.
+        let next = rows.is_empty().then_some(table.version);
+        let change = UsersChange { seen: table.version, rows, next };
         if shared.node.change_users(change).await.map_err(|error| error.error_reply())? {
             renew(shared);
             return Ok(result);
@@ -98,6 +100,10 @@ fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable
 
 /// Follows the changes that other nodes make. Runs until the server ends.
 pub(crate) async fn follow(shared: Arc<Shared>) {
+    tokio::join!(super::staleness::watch(Arc::clone(&shared)), follow_changes(shared));
+}
+
+async fn follow_changes(shared: Arc<Shared>) {
     if !shared.node.knows_users() {
         shared.node.cluster_until(|cluster| cluster.version > 0).await;
         renew(&shared);
@@ -143,17 +149,14 @@ fn end_wait(shared: &Shared) {
 
 async fn begin(shared: &Shared) -> Result<(), String> {
     let settings = shared.settings();
-    if settings.reset_default_user {
-        let default = || Rows::from([(Text::of(DEFAULT), None)]);
-        let remove = |table: &UserTable| {
-            Ok((if table.follows_settings() { Rows::new() } else { default() }, !table.follows_settings()))
-        };
-        if change(shared, remove).await.map_err(|error| error.text().to_owned())? {
-            tracing::warn!(
-                event = "default_user_reset",
-                "the user default has all rights again, and the password of the settings"
-            );
-        }
+    renew(shared);
+    if settings.reset_default_user && !shared.acl.table().follows_settings() {
+        let remove = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), None)]), ()));
+        change(shared, remove).await.map_err(|error| error.text().to_owned())?;
+        tracing::warn!(
+            event = "default_user_reset",
+            "the user default has all rights again, and the password of the settings"
+        );
     }
     let Some(file) = &settings.users_file else { return Ok(()) };
     if shared.acl.table().version == 0 {

@@ -2,6 +2,8 @@
 
 use super::answer::Answer;
 use super::body::Body;
+use super::permit::Caller;
+use super::query::Query;
 use crate::shared::Shared;
 use hyper::{Method, Response, StatusCode};
 use kvorum_node::{Error, NodeStatus, Removal};
@@ -39,6 +41,30 @@ pub(super) async fn remove_lost(shared: &Shared, name: &[u8]) -> Result<Response
 pub(super) async fn drain(shared: &Shared, name: &[u8], method: &Method) -> Result<Response<Body>, Answer> {
     let (nodes, name) = (shared.node.nodes(), name_of(shared, name)?);
     node(if method == Method::POST { nodes.drain(&name).await } else { nodes.end_drain(&name).await })
+}
+
+/// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if it may, otherwise 409 with the reasons.
+pub(super) fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, Answer> {
+    shared.node.nodes().may_stop(&name_of(shared, name)?).map_err(|error| Answer::of(&error))?;
+    json(Ok(serde_json::json!({ "may_stop": true })))
+}
+
+/// `/v1/cluster/recover`: `GET` describes the recovery, and `POST` carries it out.
+pub(super) async fn recover(
+    caller: &Caller<'_>,
+    query: &Query,
+    method: &Method,
+) -> Result<Response<Body>, Answer> {
+    let (nodes, names) =
+        (caller.shared.node.nodes(), name_of(caller.shared, query.get("lost").unwrap_or_default())?);
+    let lost: Vec<String> = names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    let recovery = if method == Method::POST {
+        caller.tell("cluster_recovered", "object", names.as_bytes());
+        nodes.recover(&lost).await
+    } else {
+        nodes.plan_recovery(&lost)
+    };
+    json(serde_json::to_value(recovery.map_err(|error| Answer::of(&error))?))
 }
 
 /// The name of a node, if there is a cluster.

@@ -41,6 +41,8 @@ pub(super) enum To {
     Remove,
     RemoveLost,
     Drain,
+    MayStop,
+    Recover,
     Backup,
     Document,
     Metrics,
@@ -178,6 +180,12 @@ impl Caller<'_> {
         if self.reads_only && *method != Method::GET && !is_checked_later {
             return Err(Answer::text(StatusCode::FORBIDDEN, "NOPERM this session only reads"));
         }
+        // What an operator needs to diagnose and recover a cluster without a majority stays open.
+        let is_for_recovery =
+            matches!(to, To::Status | To::Cluster | To::Metrics | To::Health | To::MayStop | To::Recover);
+        if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
+            return Err(Answer::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
+        }
         if self.rights.is_all() {
             return Ok(());
         }
@@ -207,8 +215,10 @@ impl Caller<'_> {
             To::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
             To::Key => on_key(self.named(name(0))?, name(1)),
             To::Batch | To::Commands => self.named(name(0)).map(drop),
-            To::Status | To::History | To::Cluster | To::Verify | To::Metrics => self.check(zero, &[b"INFO"]),
-            To::Remove | To::RemoveLost => self.check(zero, &[b"NODE", b"REMOVE", name(0)]),
+            To::Status | To::History | To::Cluster | To::Verify | To::Metrics | To::MayStop => {
+                self.check(zero, &[b"INFO"])
+            }
+            To::Remove | To::RemoveLost | To::Recover => self.check(zero, &[b"NODE", b"REMOVE", name(0)]),
             To::Drain => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
             // Both tell what a node is busy with.
             To::SlowLog | To::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),

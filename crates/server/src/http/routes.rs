@@ -82,6 +82,8 @@ static ROUTES: &[Route] = &[
     route("/v1/cluster/nodes/{name}", &["DELETE"], &[], To::Remove),
     route("/v1/cluster/nodes/{name}/force", &["DELETE"], &[], To::RemoveLost),
     route("/v1/cluster/nodes/{name}/drain", &["POST", "DELETE"], &[], To::Drain),
+    route("/v1/cluster/nodes/{name}/may-stop", &["GET"], &[], To::MayStop),
+    route("/v1/cluster/recover", &["GET", "POST"], &["lost"], To::Recover),
     route("/v1/backup", &["POST"], &[], To::Backup),
     route("/v1/openapi.json", &["GET"], &[], To::Document),
     for_probes("/healthz", To::Health),
@@ -144,6 +146,8 @@ pub(super) async fn answer(
         To::Cluster => cluster::status(shared),
         To::Verify => cluster::verify(shared).await,
         To::Remove | To::RemoveLost | To::Drain => on_node(&caller, route.to, name(0), &head.method).await,
+        To::MayStop => cluster::may_stop(shared, name(0)),
+        To::Recover => cluster::recover(&caller, &query, &head.method).await,
         To::Backup => {
             caller.tell("backup", "command", b"save");
             backup::take(shared, body).await

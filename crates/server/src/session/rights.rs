@@ -69,7 +69,9 @@ impl Session {
             // The user was deleted: the connection is about to be closed.
             None => (login.is_known, self.closing) = (false, true),
         }
-        let is_ready = !login.is_early && !self.shared.acl.is_awaited();
+        let is_ready = !login.is_early
+            && !self.shared.acl.is_awaited()
+            && !self.shared.acl.is_stale(login.rights.user());
         let is_open = login.is_open && login.rights.user() == DEFAULT;
         login.is_admitted = is_ready && (login.is_known || is_open);
         login.is_free = login.is_admitted && login.rights.is_all();
@@ -138,6 +140,9 @@ impl Session {
         }
         if !self.is_authenticated() {
             return Err(ErrorReply::new("NOAUTH Authentication required."));
+        }
+        if self.shared.acl.is_stale(self.login.rights.user()) && !matches!(spec.name, "info" | "ping") {
+            return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
         let namespace = self.queue.as_ref().and_then(|queue| queue.namespace).unwrap_or(self.namespace);
         self.check_rights(spec, args, namespace).map_err(|error| {

@@ -99,6 +99,9 @@ impl Node {
         let settings = NamespaceSettings::new(Mode::Strong);
         let first = NamespaceRow { name: "0".to_owned(), settings, active: true, dropped: false };
         let control = Control::start(ControlParts {
+            zone: String::new(),
+            synced_at_open: store.synced(),
+            stress: false,
             store: store.clone(),
             links: Arc::new(ControlLinks::new(transport.clone(), identity)),
             clock: parts.clock.clone(),

@@ -1,0 +1,66 @@
+//! A node has *diverged* when it holds committed data that the majority has forgotten, which happens
+//! when disks are rolled back to a snapshot. It then takes part in nothing, so that its copy survives
+//! until an operator decides which history to keep.
+
+use super::{Control, Inner};
+use crate::log_tree::DIVERGED;
+use crate::message::Call;
+use kvorum_engine::Batch;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Control {
+    /// Whether this node holds committed data that the other nodes have forgotten.
+    pub fn is_diverged(&self) -> bool {
+        self.0.is_diverged()
+    }
+
+    /// Records that the other nodes have forgotten committed data. This lasts over restarts.
+    pub fn mark_diverged(&self) {
+        self.0.set_diverged(true);
+    }
+}
+
+impl Inner {
+    pub(super) fn is_diverged(&self) -> bool {
+        self.diverged.load(Relaxed)
+    }
+
+    pub(super) fn set_diverged(&self, diverged: bool) {
+        if self.diverged.swap(diverged, Relaxed) == diverged {
+            return;
+        }
+        self.take_part_in_elections(!diverged);
+        let mut batch = Batch::new();
+        let stored = self.log_tree.put_json(&mut batch, DIVERGED, &diverged);
+        if let Err(error) = stored.and_then(|()| self.log_tree.write_once(&batch)) {
+            tracing::warn!("could not record whether this node has diverged from its cluster: {error}");
+        }
+    }
+
+    pub(super) fn take_part_in_elections(&self, takes_part: bool) {
+        let config = self.raft.runtime_config();
+        config.elect(takes_part);
+        config.heartbeat(takes_part);
+    }
+
+    /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft
+    /// assumes that this cannot happen, and would overwrite the entry.
+    pub(super) fn check_history(&self, call: &Call) -> Result<(), String> {
+        let is_contradicted = match call {
+            Call::Append(request) => request
+                .prev_log_id
+                .iter()
+                .chain(request.entries.iter().map(|entry| &entry.log_id))
+                .any(|id| self.log.contradicts_committed(&request.vote, id)),
+            Call::Snapshot(piece) => {
+                piece.meta.last_log_id.iter().any(|id| self.log.contradicts_committed(&piece.vote, id))
+            }
+            Call::LastEntry | Call::TakeOver { .. } => return Ok(()),
+            _ => false,
+        };
+        if is_contradicted {
+            self.set_diverged(true);
+        }
+        if self.is_diverged() { Err("this node has diverged from its cluster".to_owned()) } else { Ok(()) }
+    }
+}

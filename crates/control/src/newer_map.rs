@@ -1,0 +1,60 @@
+//! Fetches the map from another node when the log does not reach this one, because the link to the
+//! leader is broken or this node has been away for so long that it does not know the leader.
+//!
+//! A map only ever contains committed changes, so the newest one is valid whichever node it comes from.
+
+use super::Inner;
+use crate::map::Map;
+use crate::message::{Call, decode, encode};
+use kvorum_sync::StoreId;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long the log is given to deliver a version before it is fetched.
+const LOG_DELAY_MAX: Duration = Duration::from_millis(400);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Publishes a map unless a newer one is known.
+pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
+    maps.send_if_modified(|known| {
+        let is_news = map.version >= known.version && **known != *map;
+        if is_news {
+            *known = Arc::new(map.clone());
+        }
+        is_news
+    });
+}
+
+impl Inner {
+    /// Records the version of the map that a heartbeat has announced.
+    pub(super) fn note_map_version(&self, from: StoreId, version: u64) {
+        let own = self.map();
+        if own.is_founded() && version > own.version {
+            self.ahead.send_replace(Some((from, version)));
+        }
+    }
+
+    pub(super) async fn fetch_newer_maps(self: Arc<Inner>) {
+        let mut ahead = self.ahead.subscribe();
+        while ahead.changed().await.is_ok() {
+            let Some((store, version)) = *ahead.borrow_and_update() else { continue };
+            tokio::time::sleep(LOG_DELAY_MAX).await;
+            if self.map().version >= version || self.is_diverged() {
+                continue;
+            }
+            match self.fetch_map(store).await {
+                Ok(map) if map.cluster == self.map().cluster => {
+                    self.told.lock().iter().for_each(|maps| publish(maps, &map));
+                }
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%store, error, "could not fetch a newer cluster map"),
+            }
+        }
+    }
+
+    async fn fetch_map(&self, store: StoreId) -> Result<Map, String> {
+        let answer = self.links.call(store, encode(&Call::Map)?, ANSWER_WITHIN).await;
+        decode(&answer.map_err(|error| error.to_string())?)
+    }
+}

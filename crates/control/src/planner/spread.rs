@@ -1,0 +1,97 @@
+//! How evenly replicas are spread, and where one more or one less would be best.
+//!
+//! Three goals count, in this order: the replicas of a shard lie in different zones, each namespace
+//! is spread evenly over the nodes, and all nodes hold about the same number of bytes. Nothing here
+//! depends on what a shard contains or how it is numbered, beyond the namespace that it belongs to.
+
+use super::super::detector::View;
+use super::super::map::{Map, ShardId};
+use super::super::placement;
+use super::super::replica_report::ReplicaReport;
+use kvorum_sync::StoreId;
+use std::collections::BTreeMap;
+
+/// The cost of a replica on a node; less is better. Costs are compared field by field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Cost {
+    /// Other replicas of the shard in the same zone.
+    same_zone: usize,
+    /// Replicas of the namespace on the node, with this one.
+    of_namespace: u64,
+    /// The weight of all replicas on the node, with this one.
+    weight: u64,
+}
+
+/// The replicas on each node, once the moves that have begun are finished.
+pub(super) struct Spread<'a> {
+    view: &'a View,
+    /// The weight of a shard, by namespace, in multiples of a small shard.
+    shard_weights: BTreeMap<u16, u64>,
+    of_namespace: BTreeMap<(u16, StoreId), u64>,
+    weights: BTreeMap<StoreId, u64>,
+}
+
+impl<'a> Spread<'a> {
+    pub(super) fn of(map: &Map, view: &'a View) -> Spread<'a> {
+        let mut shard_weights = BTreeMap::new();
+        for (namespace, bytes) in view.replicas.values().flat_map(|report| &report.shard_bytes) {
+            // Rounded, so that replicas do not move whenever a compaction changes their size a little.
+            let weight = (bytes / ReplicaReport::SMALL_SHARD_BYTES).next_power_of_two();
+            let known: &mut u64 = shard_weights.entry(*namespace).or_default();
+            *known = weight.max(*known);
+        }
+        let mut spread =
+            Spread { view, shard_weights, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
+        for (shard, row) in &map.shards {
+            row.planned().into_iter().for_each(|store| spread.add(*shard, store));
+        }
+        spread
+    }
+
+    fn weight_of(&self, shard: ShardId) -> u64 {
+        self.shard_weights.get(&shard.namespace).copied().unwrap_or(1)
+    }
+
+    pub(super) fn add(&mut self, shard: ShardId, store: StoreId) {
+        *self.of_namespace.entry((shard.namespace, store)).or_default() += 1;
+        *self.weights.entry(store).or_default() += self.weight_of(shard);
+    }
+
+    pub(super) fn remove(&mut self, shard: ShardId, store: StoreId) {
+        let weight = self.weight_of(shard);
+        self.of_namespace
+            .entry((shard.namespace, store))
+            .and_modify(|count| *count = count.saturating_sub(1));
+        self.weights.entry(store).and_modify(|total| *total = total.saturating_sub(weight));
+    }
+
+    /// The cost of the replica that `store` has, beside those of `members`.
+    pub(super) fn cost(&self, shard: ShardId, store: StoreId, members: &[StoreId]) -> Cost {
+        Cost {
+            same_zone: self.view.in_same_zone(store, members),
+            of_namespace: self.of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default(),
+            weight: self.weights.get(&store).copied().unwrap_or_default(),
+        }
+    }
+
+    /// The best node for one more replica beside those of `members`, and its cost there.
+    pub(super) fn cheapest(
+        &self,
+        shard: ShardId,
+        candidates: impl Iterator<Item = StoreId>,
+        members: &[StoreId],
+    ) -> Option<(Cost, StoreId)> {
+        let with_it = |store: StoreId| {
+            let cost = self.cost(shard, store, members);
+            (
+                Cost {
+                    of_namespace: cost.of_namespace + 1,
+                    weight: cost.weight + self.weight_of(shard),
+                    ..cost
+                },
+                store,
+            )
+        };
+        candidates.map(with_it).min_by_key(|(cost, store)| (*cost, placement::weight(shard, *store)))
+    }
+}

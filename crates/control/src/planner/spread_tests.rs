@@ -1,0 +1,224 @@
+//! Placement over zones, namespaces and sizes, and the repair of damaged replicas.
+
+use super::super::change::Change;
+use super::super::map::ShardId;
+use super::super::replica_report::ReplicaReport;
+use super::super::{safety, voters};
+use super::tests::{A, B, C, Case, SECOND, info};
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::settings::NamespaceSettings;
+use kvorum_sync::{Ask, StoreId};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SHARD: ShardId = ShardId { namespace: 0, index: 0 };
+
+fn stores(count: u64) -> Vec<StoreId> {
+    (1..=count).map(StoreId).collect()
+}
+
+/// Runs the planner once a second, with managers that lead and learners that catch up at once.
+/// Returns the number of changes.
+fn run(case: &mut Case, seconds: u64) -> usize {
+    let mut count = 0;
+    for _ in 0..seconds {
+        case.wait(SECOND);
+        case.view.ready.clear();
+        for (shard, row) in &case.map.shards {
+            let ready = row.learners.as_slice().iter().map(|store| (*store, row.register.epoch()));
+            case.view.ready.insert(*shard, ready.collect());
+        }
+        for change in case.plan() {
+            count += 1;
+            case.map.apply(&change).unwrap();
+            if let Change::Nominate { shard, .. } = change {
+                let epoch = case.map.shards[&shard].register.epoch();
+                case.map.apply(&Change::Led { shard, epoch }).unwrap();
+            }
+        }
+    }
+    count
+}
+
+fn add_namespaces(case: &mut Case, count: u16, shards: u16) {
+    for id in 1..=count {
+        let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
+        case.map.apply(&Change::CreateNamespace { name: format!("ns{id}"), settings }).unwrap();
+        case.map.apply(&Change::Activate { id }).unwrap();
+    }
+}
+
+fn grow(case: &mut Case, nodes: u64) {
+    for store in stores(nodes) {
+        case.map.apply(&Change::Join { store, info: info(store), replaces: None }).unwrap();
+    }
+    case.hear_all();
+}
+
+/// The number of replicas of these namespaces on each node.
+fn replicas(case: &Case, namespaces: &[u16]) -> Vec<usize> {
+    let rows = || case.map.shards.iter().filter(|(shard, _)| namespaces.contains(&shard.namespace));
+    case.map
+        .nodes
+        .keys()
+        .map(|store| rows().filter(|(_, row)| row.members().contains(*store)).count())
+        .collect()
+}
+
+fn difference(counts: &[usize]) -> usize {
+    counts.iter().max().unwrap() - counts.iter().min().unwrap()
+}
+
+fn manager(case: &Case) -> StoreId {
+    case.map.shards[&SHARD].manager().unwrap().1
+}
+
+/// Only the total on each node was balanced, so new nodes received whole namespaces.
+#[test]
+fn each_namespace_is_spread_over_all_nodes_as_the_cluster_grows() {
+    let mut case = Case::with_shards(&stores(3), 16);
+    add_namespaces(&mut case, 2, 16);
+    for nodes in [5, 9] {
+        grow(&mut case, nodes);
+        run(&mut case, 300);
+        for namespace in 0..3 {
+            let counts = replicas(&case, &[namespace]);
+            assert!(difference(&counts) <= 1, "{nodes} nodes, namespace {namespace}: {counts:?}");
+        }
+        assert_eq!(run(&mut case, 60), 0, "nothing moves once the cluster is even");
+    }
+}
+
+#[test]
+fn large_shards_of_different_namespaces_do_not_share_nodes_needlessly() {
+    let mut case = Case::with_shards(&stores(3), 1);
+    add_namespaces(&mut case, 5, 1);
+    let shard_bytes = vec![(0, 8 << 30), (1, 8 << 30)];
+    case.view.replicas.insert(A, ReplicaReport { shard_bytes, ..ReplicaReport::default() });
+    grow(&mut case, 6);
+    run(&mut case, 300);
+    assert_eq!(replicas(&case, &[0, 1]), [1; 6]);
+}
+
+/// Leaders moved at one a second, which took 18 minutes for 200 namespaces.
+#[test]
+fn a_node_that_returns_gets_its_share_of_many_leaders_in_a_few_steps() {
+    let mut case = Case::with_shards(&[A, B, C], 16);
+    add_namespaces(&mut case, 60, 16);
+    case.kill(C);
+    run(&mut case, 12);
+    case.hear_all();
+    run(&mut case, 4);
+    let led: Vec<usize> = case.map.managed().into_values().collect();
+    assert!(difference(&led) <= 16, "{led:?}");
+}
+
+#[test]
+fn no_zone_holds_a_majority_of_a_shard_or_of_the_voters() {
+    for zones in [["a", "a", "b", "b", "c", "c"], ["a", "a", "a", "a", "b", "c"]] {
+        let mut case = Case::with_shards(&stores(6), 16);
+        case.view.zones = stores(6).into_iter().zip(zones.map(str::to_owned)).collect();
+        case.map.voters = stores(5).into_iter().collect();
+        assert!(!safety::zones_at_risk(&case.map, &case.view).is_empty());
+        run(&mut case, 200);
+        let all: BTreeSet<StoreId> = stores(6).into_iter().collect();
+        let step = voters::next_step(&case.map, &case.view, A, &all, &case.map.voters, &BTreeSet::new());
+        if let Some(voters::VoterStep::Vote(voters)) = step {
+            case.map.voters = voters;
+        }
+        assert_eq!(safety::zones_at_risk(&case.map, &case.view), [], "{zones:?}");
+        assert_eq!(run(&mut case, 60), 0);
+    }
+}
+
+#[test]
+fn two_zones_are_reported_as_too_few() {
+    let mut case = Case::with_shards(&[A, B, C], 4);
+    case.view.zones =
+        BTreeMap::from([A, B, C].map(|store| (store, if store == C { "b" } else { "a" }.to_owned())));
+    assert_eq!(safety::zones_at_risk(&case.map, &case.view), [("a".to_owned(), "4 shards".to_owned())]);
+}
+
+#[test]
+fn a_damaged_leader_steps_down_and_is_added_again_only_after_it_has_deleted_its_replica() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 5);
+    let damaged = manager(&case);
+    case.view.replicas.insert(damaged, ReplicaReport { damaged: [SHARD].into(), ..ReplicaReport::default() });
+    run(&mut case, 30);
+    assert!(!case.map.shards[&SHARD].everyone().contains(&damaged));
+    case.view.replicas.clear();
+    run(&mut case, 30);
+    assert_eq!(case.map.shards[&SHARD].members().as_slice(), [A, B, C]);
+}
+
+#[test]
+fn damaged_replicas_are_kept_while_the_shard_cannot_spare_them() {
+    let report = ReplicaReport { damaged: [SHARD].into(), ..ReplicaReport::default() };
+    for (damaged, dead, members) in [(vec![A, B, C], None, 3), (vec![A, B], None, 2), (vec![A], Some(B), 3)] {
+        let mut case = Case::with_shards(&[A, B, C], 1);
+        run(&mut case, 5);
+        case.view.replicas = damaged.iter().map(|store| (*store, report.clone())).collect();
+        dead.into_iter().for_each(|store| case.kill(store));
+        run(&mut case, 60);
+        assert_eq!(case.map.shards[&SHARD].members().as_slice().len(), members, "{damaged:?}, {dead:?}");
+    }
+}
+
+#[test]
+fn leaders_move_to_the_node_that_all_others_reach() {
+    let mut case = Case::with_shards(&[A, B, C], 6);
+    run(&mut case, 30);
+    case.view.broken_links.insert((A, C));
+    run(&mut case, 30);
+    assert_eq!(case.map.managed()[&B], 6);
+}
+
+/// Each nomination restarted the transfer, so one that took over eight seconds never finished.
+#[test]
+fn a_manager_is_not_replaced_while_the_member_that_it_needs_receives_a_transfer() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    for change in case.plan() {
+        case.map.apply(&change).unwrap();
+    }
+    let (epoch, manager) = case.map.shards[&SHARD].manager().unwrap();
+    let receiver = if manager == A { B } else { A };
+    case.view
+        .replicas
+        .insert(receiver, ReplicaReport { receiving: [SHARD].into(), ..ReplicaReport::default() });
+    case.view.wants.insert(SHARD, BTreeMap::from([(manager, (epoch, Ask::NotLeading))]));
+    assert_eq!(run(&mut case, 40), 0);
+    assert!(run(&mut case, 60) > 0, "a transfer that never ends does not block the shard for ever");
+}
+
+/// The other nodes were idle while they waited, so there was nothing to compare the hung disk with.
+#[test]
+fn a_leader_whose_sync_hangs_is_replaced_although_the_others_are_idle() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 5);
+    let hung = manager(&case);
+    case.view.sync_micros = [A, B, C].map(|store| (store, if store == hung { 2 * SECOND } else { 0 })).into();
+    run(&mut case, 5);
+    assert_ne!(manager(&case), hung);
+}
+
+#[test]
+fn a_node_may_stop_only_while_the_others_are_a_current_majority() {
+    let mut case = Case::with_shards(&[A, B, C], 4);
+    case.map.voters = [A, B, C].into();
+    run(&mut case, 5);
+    let may_stop =
+        |case: &Case, store| safety::obstacles_to_stopping(&case.map, &case.view, store).is_empty();
+    assert!(may_stop(&case, A) && safety::has_caught_up(&case.map, &case.view, B));
+    case.view.replicas.insert(C, ReplicaReport { lagging: [B].into(), ..ReplicaReport::default() });
+    assert!(!may_stop(&case, A) && may_stop(&case, B) && !safety::has_caught_up(&case.map, &case.view, B));
+    case.view.replicas.clear();
+
+    let new = StoreId(9);
+    case.map.apply(&Change::Join { store: new, info: info(B), replaces: Some(B) }).unwrap();
+    case.hear_all();
+    case.map.voters = [A, C, new].into();
+    assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 4);
+    assert!(!may_stop(&case, A));
+    run(&mut case, 30);
+    assert!(may_stop(&case, A) && safety::has_caught_up(&case.map, &case.view, new));
+}

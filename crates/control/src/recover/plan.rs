@@ -1,0 +1,175 @@
+//! What a recovery does, as functions of the map and of the heartbeats.
+
+use crate::change::Change;
+use crate::decommission::{name_of, names};
+use crate::detector::View;
+use crate::map::{LeaderChange, Map, NodeState, ShardId, ShardRow};
+use crate::placement;
+use crate::safety::count_of_shards;
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::settings::REPLICATION_MAX;
+use kvorum_sync::{Epoch, Members, StoreId};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node counts as lost only after this much silence, so that a restart is not mistaken for a loss.
+const SILENT_MICROS_MIN: u64 = 5_000_000;
+/// The lost majority may have given out epochs that no survivor has heard of. Recovery skips this many.
+const EPOCHS_SKIPPED: u32 = 1024;
+
+/// What a recovery does and what it may cost.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Recovery {
+    /// The names of the nodes that are removed.
+    pub removed: Vec<String>,
+    /// Whether the control plane has lost its majority.
+    pub control_plane: bool,
+    /// The number of shards that continue with their surviving replicas.
+    pub shards_recovered: usize,
+    /// The number of shards of which no complete replica survives.
+    pub shards_lost: usize,
+    /// What may be lost, in sentences.
+    pub notes: Vec<String>,
+}
+
+impl Recovery {
+    pub(super) fn of(map: &Map, view: &View, survivors: &BTreeSet<StoreId>, control_plane: bool) -> Recovery {
+        let gone = map.addresses().into_iter().filter(|(store, _)| !survivors.contains(store));
+        let mut removed: Vec<String> = gone.map(|(store, _)| name_of(map, store)).collect();
+        removed.sort_unstable();
+        let mut recovery = Recovery { removed, control_plane, ..Recovery::default() };
+        if control_plane {
+            let text = "the control plane continues from the newest surviving log: the last changes to users, functions and namespaces may be lost";
+            recovery.notes.push(text.to_owned());
+        }
+        let mut counts: BTreeMap<(u16, bool), usize> = BTreeMap::new();
+        for (shard, row) in &map.shards {
+            if surviving_members(view, survivors, *shard, row).is_some() {
+                let has_copy =
+                    row.acting().as_slice().iter().any(|store| counts_in(view, survivors, *shard, *store));
+                *counts.entry((shard.namespace, has_copy)).or_default() += 1;
+            }
+        }
+        for ((namespace, has_copy), count) in counts {
+            let (shards, namespace) = (count_of_shards(count), map.namespace_name(namespace));
+            let (total, loss) = match has_copy {
+                true => (
+                    &mut recovery.shards_recovered,
+                    "writes that had not reached a surviving replica are lost",
+                ),
+                false => (&mut recovery.shards_lost, "no complete replica survives, so ALL KEYS may be lost"),
+            };
+            *total += count;
+            recovery.notes.push(format!("{shards} of the namespace `{namespace}`: {loss}"));
+        }
+        let available =
+            map.namespaces.values().filter(|row| !row.dropped && row.settings.mode == Mode::Available);
+        for row in available.filter(|_| !recovery.removed.is_empty()) {
+            recovery
+                .notes
+                .push(format!("the namespace `{}`: entries that only removed nodes had are lost", row.name));
+        }
+        recovery
+    }
+}
+
+/// The nodes that remain. Every node of the cluster must either be running or be named as lost.
+pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTreeSet<StoreId>, String> {
+    if !map.is_founded() {
+        return Err("this node has not joined a cluster; ask a node that survived with its data".to_owned());
+    }
+    // A node that an interrupted recovery has removed may be named again.
+    if let Some(unknown) = lost.iter().find(|name| map.nodes.values().all(|row| row.info.name != **name)) {
+        let all = names(map, map.addresses().into_iter().map(|(store, _)| store));
+        return Err(format!("the cluster has no node `{unknown}`; its nodes are {all}"));
+    }
+    let nodes = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left).map(|(store, _)| *store);
+    let (named, survivors): (BTreeSet<_>, BTreeSet<_>) =
+        nodes.partition(|store| lost.contains(&name_of(map, *store)));
+    let running =
+        names(map, named.iter().copied().filter(|store| view.silent_micros(*store) < SILENT_MICROS_MIN));
+    if !running.is_empty() {
+        return Err(format!("named as lost, but running or heard in the last 5 seconds: {running}"));
+    }
+    let silent = names(map, survivors.iter().copied().filter(|store| !view.is_alive(*store)));
+    if !silent.is_empty() {
+        return Err(format!(
+            "not reachable, and not named as lost: {silent}. Start these nodes or name them"
+        ));
+    }
+    Ok(survivors)
+}
+
+fn counts_in(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: StoreId) -> bool {
+    survivors.contains(&store) && !view.is_rebuilding(shard, store)
+}
+
+/// The new members of a shard, complete replicas first; `None` if it has kept its majority.
+pub(super) fn surviving_members(
+    view: &View,
+    survivors: &BTreeSet<StoreId>,
+    shard: ShardId,
+    row: &ShardRow,
+) -> Option<Vec<StoreId>> {
+    let counts = |store: &StoreId| counts_in(view, survivors, shard, *store);
+    let has_majority =
+        |members: &Members| members.is_majority(members.as_slice().iter().copied().filter(counts));
+    // The only member of a shard counts even if it is being rebuilt: there is nothing to wait for.
+    let is_sole_survivor = matches!(row.everyone().as_slice(), [only] if survivors.contains(only));
+    if is_sole_survivor || has_majority(row.members()) && has_majority(row.acting()) {
+        return None;
+    }
+    // A learner may hold writes that the surviving members lack.
+    let mut members: Vec<StoreId> = row.everyone().into_iter().filter(counts).collect();
+    members.sort_by_key(|store| row.learners.contains(*store));
+    members.truncate(usize::from(REPLICATION_MAX));
+    if members.is_empty() {
+        let rank = |store: &StoreId| (!row.everyone().contains(store), placement::weight(shard, *store));
+        members.extend(survivors.iter().copied().min_by_key(rank));
+    }
+    Some(members)
+}
+
+/// The changes that give a shard these members, and nominate the first of them.
+///
+/// The map accepts only lists that differ by one member from a list that has had a leader. So this
+/// goes there one member at a time, and claims a leader for each step. The changes belong into one
+/// log entry, so that no replica sees the steps between.
+pub(super) fn force_members(map: &Map, shard: ShardId, row: &ShardRow, target: &[StoreId]) -> Vec<Change> {
+    let mut list = row.members().as_slice().to_vec();
+    let (Some(&leader), Some(&first)) = (target.first(), list.first()) else { return Vec::new() };
+    // A manager must be on the list before and after each step.
+    let anchor = list.iter().copied().find(|store| target.contains(store)).unwrap_or(first);
+    let mut steps = Vec::new();
+    while let Some(at) = list.iter().position(|store| *store != anchor && !target.contains(store)) {
+        list.remove(at);
+        steps.push((anchor, Members::of(&list)));
+    }
+    while let Some(&added) = target.iter().find(|store| !list.contains(store)) {
+        list.push(added);
+        steps.push((anchor, Members::of(&list)));
+    }
+    // The first of these drops an anchor that is lost; the second is the real nomination.
+    steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
+
+    let known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
+    let mut above = known.unwrap_or_default().get() + EPOCHS_SKIPPED;
+    let (mut last, mut changes) = (row.register.epoch(), Vec::new());
+    for (manager, members) in steps {
+        let (Some(floor), Some(epoch)) = (Epoch::new(above), Epoch::new(above + 1)) else {
+            return Vec::new();
+        };
+        changes.push(Change::Nominate {
+            shard,
+            last,
+            above: floor,
+            manager,
+            members,
+            why: LeaderChange::Timeout,
+        });
+        changes.push(Change::Led { shard, epoch });
+        (last, above) = (epoch, above + 1);
+    }
+    changes.pop();
+    changes
+}

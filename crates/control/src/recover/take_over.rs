@@ -1,0 +1,91 @@
+//! Gives the control plane a leader again after it has lost its majority.
+//!
+//! Raft uses a membership as soon as it is in the log. So the survivor with the newest log appends
+//! one in which it is the only voter, as if a leader of a later term had sent it, and then wins the
+//! next election. The other survivors are learners until that leader makes them voters again.
+
+use crate::Inner;
+use crate::decommission::name_of;
+use crate::map::NodeInfo;
+use crate::message::{Call, decode, encode};
+use crate::raft::{Entry, LogId, Vote};
+use kvorum_sync::StoreId;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// Survivors without a leader keep raising their terms. The forced entry stays ahead by this many.
+const TERMS_SKIPPED: u64 = 100;
+/// The leader that the forced entry claims to come from. No store has this id.
+const NO_NODE: u64 = 0;
+
+impl Inner {
+    /// Whether the survivors cannot elect a leader.
+    pub(super) fn needs_take_over(&self, survivors: &BTreeSet<StoreId>) -> bool {
+        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let has_majority = |voters: &BTreeSet<u64>| {
+            voters.iter().filter(|id| survivors.contains(&StoreId(**id))).count() > voters.len() / 2
+        };
+        self.is_diverged() || !membership.membership().get_joint_config().iter().all(has_majority)
+    }
+
+    /// Makes the survivor with the newest log the only voter.
+    pub(super) async fn take_over_by_best(&self, survivors: &BTreeSet<StoreId>) -> Result<(), String> {
+        let (mut term, last) = self.last_entry();
+        let mut best = (last, self.me);
+        for store in survivors.iter().copied().filter(|store| *store != self.me) {
+            let (its_term, its_last): (u64, Option<LogId>) = self.call(store, &Call::LastEntry).await?;
+            term = term.max(its_term);
+            if its_last > best.0 {
+                best = (its_last, store);
+            }
+        }
+        let term = term + TERMS_SKIPPED;
+        if best.1 == self.me {
+            self.take_over(term).await
+        } else {
+            self.call(best.1, &Call::TakeOver { term }).await
+        }
+    }
+
+    async fn call<T: DeserializeOwned>(&self, store: StoreId, call: &Call) -> Result<T, String> {
+        let answer = self.links.call(store, encode(call)?, ANSWER_WITHIN).await.map_err(|error| {
+            let name = name_of(&self.map(), store);
+            format!("{name} cannot take part in the recovery; it may run an earlier release: {error}")
+        })?;
+        decode(&answer)
+    }
+
+    /// The current term, and the last entry of the log.
+    pub(crate) fn last_entry(&self) -> (u64, Option<LogId>) {
+        (self.raft.metrics().borrow().current_term, self.log.last_id())
+    }
+
+    /// Makes this node the only voter, by an entry of `term`.
+    pub(crate) async fn take_over(&self, term: u64) -> Result<(), String> {
+        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let mut nodes: BTreeMap<u64, NodeInfo> =
+            membership.nodes().map(|(id, info)| (*id, info.clone())).collect();
+        nodes.insert(self.me.0, self.info.clone());
+        let last = self.log.last_id();
+        let entry = Entry {
+            log_id: LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1)),
+            payload: EntryPayload::Membership(Membership::new(vec![BTreeSet::from([self.me.0])], nodes)),
+        };
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(term, NO_NODE),
+            prev_log_id: last,
+            entries: vec![entry],
+            leader_commit: None,
+        };
+        let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
+        if !answer.is_success() {
+            return Err("the log of the control plane changed meanwhile; run the recovery again".to_owned());
+        }
+        self.set_diverged(false);
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+use crate::map::{Map, NodeState};
+use crate::repair_tests::{stop_all, until};
+use crate::test_network::{Machine, TestNetwork, peers};
+use crate::tests::{all_led, create, has, work_until};
+use crate::{ControlError, Recovery};
+
+async fn cluster(network: &TestNetwork, nodes: usize) -> Vec<Machine> {
+    let names = ["a", "b", "c", "d", "e"].into_iter().zip(1..).take(nodes);
+    let mut machines: Vec<Machine> = names.map(|(name, store)| network.machine(name, store)).collect();
+    let list = peers(&machines.iter().collect::<Vec<_>>());
+    for machine in &mut machines {
+        machine.start(list.clone()).await;
+    }
+    work_until(&machines, "three copies", |map| all_led(3)(map) && map.voters.len() == nodes).await;
+    machines
+}
+
+/// Stops the nodes from `first_lost` on, and recovers at the first node.
+async fn lose_and_recover(machines: &mut [Machine], first_lost: usize) -> Recovery {
+    stop_all(&mut machines[first_lost..]).await;
+    let lost: Vec<String> = machines[first_lost..].iter().map(|machine| machine.name.to_owned()).collect();
+    let control = machines[0].control();
+    until("the nodes count as lost", || control.plan_recovery(&lost).is_ok()).await;
+    let planned = control.plan_recovery(&lost).unwrap();
+    assert!(
+        control.map().nodes.values().all(|row| row.state != NodeState::Left),
+        "a dry run changes nothing"
+    );
+    assert_eq!(control.recover(&lost).await.unwrap(), planned);
+    assert_eq!(control.recover(&lost).await.map(|again| again.notes), Ok(Vec::new()));
+    let survivors: Vec<_> = machines[..first_lost].iter().map(|machine| machine.store_id).collect();
+    let is_whole = |map: &Map| {
+        let members = map.shards.values().flat_map(|row| row.everyone());
+        all_led(first_lost.min(3))(map)
+            && members.chain(map.voters.iter().copied()).all(|store| survivors.contains(&store))
+    };
+    work_until(machines, "the survivors hold everything", is_whole).await;
+    machines[0].control().change(create("after")).await.unwrap();
+    planned
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_survivors_continue_after_any_number_of_nodes_was_lost() {
+    for (nodes, survivors) in [(3, 1), (5, 3), (5, 2), (5, 1)] {
+        let network = TestNetwork::new();
+        let mut machines = cluster(&network, nodes).await;
+        let before = machines[0].control().map();
+        let copies = |count| {
+            let surviving = |row: &&crate::ShardRow| {
+                row.members().as_slice().iter().filter(|store| store.0 <= survivors as u64).count() == count
+            };
+            before.shards.values().filter(surviving).count()
+        };
+        let recovery = lose_and_recover(&mut machines, survivors).await;
+        assert_eq!(recovery.control_plane, survivors <= nodes / 2);
+        assert_eq!((recovery.shards_recovered, recovery.shards_lost), (copies(1), copies(0)));
+        stop_all(&mut machines).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_survivor_with_the_newest_log_takes_over() {
+    let network = TestNetwork::new();
+    let mut machines = cluster(&network, 5).await;
+    machines[0].stop().await;
+    machines[1].control().change(create("jobs")).await.unwrap();
+    machines[1].sees("its change", has("jobs")).await;
+    stop_all(&mut machines).await;
+    for machine in &mut machines[..2] {
+        machine.start(crate::Bootstrap::Alone).await;
+    }
+    lose_and_recover(&mut machines, 2).await;
+    assert!(has("jobs")(&machines[0].control().map()));
+    stop_all(&mut machines).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_node_must_be_running_or_named_as_lost() {
+    let network = TestNetwork::new();
+    let mut machines = cluster(&network, 3).await;
+    machines[2].stop().await;
+    let control = machines[0].control();
+    until("c counts as lost", || control.plan_recovery(&["c".to_owned()]).is_ok()).await;
+    for (lost, reason) in
+        [(&["b", "c"][..], "but running"), (&[], "not named as lost: c"), (&["x"], "no node `x`")]
+    {
+        let lost: Vec<String> = lost.iter().map(|name| (*name).to_owned()).collect();
+        let refused = control.recover(&lost).await;
+        assert!(matches!(&refused, Err(ControlError::Refused(why)) if why.contains(reason)), "{refused:?}");
+    }
+    stop_all(&mut machines).await;
+}

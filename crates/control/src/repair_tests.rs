@@ -1,0 +1,177 @@
+//! Control planes that must recover from absences, interruptions, broken links and rolled-back disks.
+
+use super::change::Change;
+use super::map::NodeState;
+use super::test_network::{Machine, TestNetwork};
+use super::tests::{create, has, leader, three};
+use super::{Bootstrap, RolledBack};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Waits, in the paused time of the test, until a condition holds.
+pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(50));
+    for _ in 0..2400 {
+        ticks.tick().await;
+        if condition() {
+            return;
+        }
+    }
+    panic!("not within two minutes: {what}");
+}
+
+/// Starts a node again, and waits until the map has registered that start.
+async fn start_again(machine: &mut Machine) {
+    machine.start(Bootstrap::Alone).await;
+    let (store, boots) = (machine.store_id, machine.boots);
+    let is_registered = |row: &super::NodeRow| u64::from(row.info.epoch.get()) == boots;
+    machine.sees("its start", |map| map.nodes.get(&store).is_some_and(is_registered)).await;
+}
+
+pub(super) async fn stop_all(machines: &mut [Machine]) {
+    for machine in machines.iter_mut().filter(|machine| machine.runs()) {
+        machine.stop().await;
+    }
+}
+
+/// The node refused the calls of a leader that its old map did not contain.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    machines[2].stop().await;
+    let mut new = network.machine("d", 40);
+    new.start(Bootstrap::Join(machines[0].address())).await;
+    let store = new.store_id;
+    new.sees("its vote", |map| map.voters.len() == 3 && map.voters.contains(&store)).await;
+    while new.control().status().leader != Some(store) {
+        new.control().0.raft.trigger().elect().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    machines[2].start(Bootstrap::Alone).await;
+    until("the log reaches it", || machines[2].control().status().leader == Some(store)).await;
+    machines[2].control().change(create("jobs")).await.unwrap();
+    machines.push(new);
+    stop_all(&mut machines).await;
+}
+
+/// Only the leader that had begun a change of voters ever finished it.
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_leaves_a_joint_configuration() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let first = leader(&machines);
+    let others: Vec<&Machine> =
+        machines.iter().filter(|other| other.store_id != machines[first].store_id).collect();
+    let is_joint = |machine: &Machine| {
+        machine.control().0.raft.metrics().borrow().membership_config.membership().get_joint_config().len()
+            > 1
+    };
+    // Dropping the call after its first step is what a crash of the leader does.
+    network.set_cut(&machines[first], &others, true);
+    let alone = BTreeSet::from([machines[first].store_id.0]);
+    let change = machines[first].control().0.raft.change_membership(alone, true);
+    assert!(tokio::time::timeout(Duration::from_millis(20), change).await.is_err());
+    assert!(is_joint(&machines[first]));
+    network.set_cut(&machines[first], &others, false);
+    machines[first].control().change(create("jobs")).await.unwrap();
+    until("no joint configuration", || !machines.iter().any(is_joint)).await;
+    stop_all(&mut machines).await;
+}
+
+/// The folder had forgotten the start that the stale map named, and took itself for a copy.
+#[tokio::test(start_paused = true)]
+async fn a_stale_map_does_not_condemn_a_node_that_has_restarted_often() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let b = machines[1].store_id;
+    machines[2].sees("the first start of b", |map| map.nodes[&b].info.life.number != 0).await;
+    machines[2].stop().await;
+    for _ in 0..67 {
+        machines[1].stop().await;
+        start_again(&mut machines[1]).await;
+    }
+    stop_all(&mut machines).await;
+    machines[2].start(Bootstrap::Alone).await;
+    start_again(&mut machines[1]).await;
+    stop_all(&mut machines).await;
+}
+
+/// The node kept its old map, and so its old users, for as long as the link was down.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_reach_the_leader_gets_and_makes_changes_through_another() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let first = leader(&machines);
+    let (cut_off, third) = (&machines[(first + 1) % 3], &machines[(first + 2) % 3]);
+    network.set_cut(cut_off, &[&machines[first]], true);
+    third.control().change(create("jobs")).await.unwrap();
+    cut_off.sees("the change", has("jobs")).await;
+    cut_off.control().change(create("more")).await.unwrap();
+    until("all report the link", || {
+        machines.iter().all(|one| one.control().health().broken_links.len() == 1)
+    })
+    .await;
+    assert!(cut_off.control().reaches_majority());
+    network.set_cut(cut_off, &[third], true);
+    until("it is isolated", || !cut_off.control().reaches_majority()).await;
+    stop_all(&mut machines).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_was_rolled_back_is_refused_by_a_node_that_has_seen_it_later() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    start_again_after_stop(&mut machines[2]).await;
+    let snapshot = machines[2].copy("snapshot");
+    machines[0].control().change(create("jobs")).await.unwrap();
+    machines[2].sees("the change", has("jobs")).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    machines[2].stop().await;
+    machines[2].roll_back(&snapshot);
+    let refused = machines[2].try_start(Bootstrap::Alone).await.unwrap_err();
+    assert!(refused.get_ref().is_some_and(|error| error.is::<RolledBack>()), "{refused}");
+    stop_all(&mut machines).await;
+}
+
+async fn start_again_after_stop(machine: &mut Machine) {
+    machine.stop().await;
+    start_again(machine).await;
+}
+
+/// The node let the new leader overwrite committed entries, and then panicked.
+#[tokio::test(start_paused = true)]
+async fn a_node_keeps_committed_entries_that_the_majority_has_forgotten() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    start_again_after_stop(&mut machines[2]).await;
+    let snapshot = machines[2].copy("snapshot");
+    machines[1].stop().await;
+    for name in ["jobs", "users", "more"] {
+        machines[0].control().change(create(name)).await.unwrap();
+    }
+    machines[0].sees("its changes", has("more")).await;
+    stop_all(&mut machines).await;
+    machines[2].roll_back(&snapshot);
+    machines[1].start(Bootstrap::Alone).await;
+    machines[2].start(Bootstrap::Alone).await;
+    // More elections than the first history had, so that the second one wins.
+    for _ in 0..4 {
+        start_again_after_stop(&mut machines[1]).await;
+        start_again_after_stop(&mut machines[2]).await;
+    }
+    machines[0].start(Bootstrap::Alone).await;
+    until("it notices", || machines[0].control().is_diverged()).await;
+    stop_all(&mut machines).await;
+
+    machines[0].start(Bootstrap::Alone).await;
+    assert!(machines[0].control().is_diverged());
+    let lost = ["b".to_owned(), "c".to_owned()];
+    until("the others count as lost", || machines[0].control().plan_recovery(&lost).is_ok()).await;
+    machines[0].control().recover(&lost).await.unwrap();
+    let change =
+        Change::SetNode { store: machines[0].store_id, from: NodeState::Up, to: NodeState::Draining };
+    machines[0].control().change(change).await.unwrap();
+    assert!(has("more")(&machines[0].control().map()) && !machines[0].control().is_diverged());
+    stop_all(&mut machines).await;
+}

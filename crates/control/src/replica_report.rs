@@ -1,0 +1,66 @@
+//! What a node reports about its replicas in every heartbeat.
+
+use crate::map::ShardId;
+use kvorum_sync::StoreId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The most shards in one list of a report. The others follow as the first ones are resolved.
+const SHARDS_MAX: usize = 1024;
+/// The most transfers in a report.
+const TRANSFERS_MAX: usize = 64;
+
+/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier releases.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaReport {
+    /// Replicas that have dropped their data, and count in no majority until they have it again.
+    pub rebuilding: BTreeSet<ShardId>,
+    /// Replicas that are receiving a transfer.
+    pub receiving: BTreeSet<ShardId>,
+    /// Replicas with a damaged file.
+    pub damaged: BTreeSet<ShardId>,
+    /// Nodes that have not caught up in some shard that this node leads.
+    pub lagging: BTreeSet<StoreId>,
+    /// The mean size of a shard in bytes, by namespace. Namespaces with small shards are left out.
+    pub shard_bytes: Vec<(u16, u64)>,
+    /// The transfers that this node is sending.
+    pub transfers: Vec<Transfer>,
+}
+
+/// The progress of a transfer, as its source sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// The shard whose data is sent.
+    pub shard: ShardId,
+    /// The receiver.
+    pub to: StoreId,
+    /// Bytes sent so far.
+    pub sent_bytes: u64,
+    /// The size of the replica at the source. A transfer of recent changes ends before it has sent this much.
+    pub total_bytes: u64,
+    /// Time since the transfer began.
+    pub millis: u64,
+}
+
+impl ReplicaReport {
+    /// Shards below this size all weigh the same when replicas are balanced.
+    pub const SMALL_SHARD_BYTES: u64 = 16 << 20;
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == ReplicaReport::default()
+    }
+
+    /// A copy whose lists fit into a heartbeat.
+    pub(crate) fn bounded(&self) -> ReplicaReport {
+        let first = |shards: &BTreeSet<ShardId>| shards.iter().copied().take(SHARDS_MAX).collect();
+        ReplicaReport {
+            rebuilding: first(&self.rebuilding),
+            receiving: first(&self.receiving),
+            damaged: first(&self.damaged),
+            lagging: self.lagging.clone(),
+            shard_bytes: self.shard_bytes.clone(),
+            transfers: self.transfers.iter().take(TRANSFERS_MAX).cloned().collect(),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Whether the cluster can do without a node, and whether a node holds its replicas. These are
+//! functions of the map and of the heartbeats.
+
+use crate::decommission::{name_of, names};
+use crate::detector::View;
+use crate::map::{Map, NodeState, ShardId, ShardRow};
+use kvorum_sync::{Members, StoreId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The reasons why a node may not stop now. If there are none, the control plane and every shard
+/// keep a majority of running, up-to-date replicas without it.
+pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> Vec<String> {
+    let name = name_of(map, store);
+    let runs = |other: StoreId| {
+        other != store
+            && view.is_alive(other)
+            && !view.halted.contains(&other)
+            && map.state(other) != NodeState::Left
+    };
+    let mut obstacles = Vec::new();
+    if map.voters.iter().filter(|voter| runs(**voter)).count() <= map.voters.len() / 2 {
+        obstacles.push(format!("the control plane would have no majority without {name}"));
+    }
+    let lagging = view.lagging();
+    let mut stopped: BTreeMap<u16, usize> = BTreeMap::new();
+    for (shard, row) in &map.shards {
+        let counts =
+            |other: &StoreId| runs(*other) && !lagging.contains(other) && view.is_sound(*shard, *other);
+        let needs_it = |members: &Members| {
+            members.contains(store) && !members.is_majority(members.as_slice().iter().copied().filter(counts))
+        };
+        if needs_it(row.members()) || needs_it(row.acting()) {
+            *stopped.entry(shard.namespace).or_default() += 1;
+        }
+    }
+    for (namespace, shards) in stopped {
+        let (shards, namespace) = (count_of_shards(shards), map.namespace_name(namespace));
+        obstacles.push(format!(
+            "{shards} of the namespace `{namespace}` would have no majority of up-to-date replicas without {name}"
+        ));
+    }
+    if !obstacles.is_empty() {
+        obstacles.extend(causes(map, view, store));
+    }
+    obstacles
+}
+
+/// The other nodes that do not count at the moment.
+fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
+    let lagging = view.lagging();
+    let others = || map.addresses().into_iter().map(|(other, _)| other).filter(move |other| *other != store);
+    let is_catching_up = |other: &StoreId| {
+        view.is_alive(*other) && (lagging.contains(other) || missing_replicas(map, view, *other) > 0)
+    };
+    let lists = [
+        ("not reachable", names(map, others().filter(|other| !view.is_alive(*other)))),
+        ("not accepting writes", names(map, others().filter(|other| view.halted.contains(other)))),
+        ("still catching up", names(map, others().filter(is_catching_up))),
+    ];
+    let listed = lists.into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    listed.map(|(state, nodes)| format!("{state}: {nodes}")).collect()
+}
+
+/// The number of shards for which a node is receiving a replica, or is about to. Shards that have
+/// lost their majority are not counted, because waiting would not complete them.
+pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize {
+    let can_take = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
+    let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
+    let is_missing = |(shard, row): &(&ShardId, &ShardRow)| {
+        let members = row.members().as_slice().iter().copied();
+        if !row.members().is_majority(members.clone().filter(|member| view.is_alive(*member))) {
+            return false;
+        }
+        if row.members().contains(store) {
+            return view.is_rebuilding(**shard, store) || view.is_receiving(**shard, store);
+        }
+        can_take && members.filter(stays).count() < map.wanted(shard.namespace)
+    };
+    map.shards.iter().filter(is_missing).count()
+}
+
+/// Whether a node holds current replicas of all its shards, and has taken the vote of a node that it replaces.
+pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
+    let has_stale_voter = map.voters.iter().any(|voter| map.state(*voter) == NodeState::Left);
+    // Only a leader knows how far behind a replica is, so each must have had the chance to report.
+    let managers = map.shards.values().filter_map(ShardRow::manager);
+    let is_awaited = |manager: StoreId| {
+        !view.is_alive(manager) && !view.is_dead(manager) && map.state(manager) != NodeState::Left
+    };
+    map.nodes.contains_key(&store)
+        && !(has_stale_voter && has_majority(map, view))
+        && !managers.into_iter().any(|(_, manager)| is_awaited(manager))
+        && !view.lagging().contains(&store)
+        && missing_replicas(map, view, store) == 0
+}
+
+/// Whether a majority of the voters is running, as far as this node or one that it hears can tell.
+pub(crate) fn has_majority(map: &Map, view: &View) -> bool {
+    map.voters.iter().filter(|voter| view.is_running(**voter)).count() > map.voters.len() / 2
+}
+
+/// The zones whose loss would stop the control plane or a shard, with a description of what would stop.
+pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
+    let zones: BTreeSet<&String> = view.zones.values().collect();
+    let of_zone = |zone: &String| {
+        let is_needed = |stores: &[StoreId]| {
+            let outside = stores.iter().filter(|store| view.zones.get(store) != Some(zone)).count();
+            outside < stores.len() && outside <= stores.len() / 2
+        };
+        // One or two replicas survive no loss, wherever they are.
+        let is_replicated = |shard: &ShardId| map.wanted(shard.namespace) >= 3;
+        let settled = map.shards.iter().filter(|(shard, row)| {
+            is_replicated(shard) && row.members().as_slice().len() == map.wanted(shard.namespace)
+        });
+        let shards = settled.filter(|(_, row)| is_needed(row.members().as_slice())).count();
+        let voters: Vec<StoreId> = map.voters.iter().copied().collect();
+        let control = (voters.len() >= 3 && is_needed(&voters)).then(|| "the control plane".to_owned());
+        let parts: Vec<String> =
+            control.into_iter().chain((shards > 0).then(|| count_of_shards(shards))).collect();
+        (!parts.is_empty()).then(|| (zone.clone(), parts.join(" and ")))
+    };
+    zones.into_iter().filter_map(of_zone).collect()
+}
+
+pub(crate) fn count_of_shards(count: usize) -> String {
+    if count == 1 { "1 shard".to_owned() } else { format!("{count} shards") }
+}

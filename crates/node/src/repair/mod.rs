@@ -1,0 +1,11 @@
+//! Finds damaged files, and replaces a store that cannot be trusted any more.
+//!
+//! A damaged replica of a strong shard is replaced by the control plane. Everything else that a
+//! store holds, such as its votes and promises, cannot be copied from other nodes: a node that loses
+//! any of it must come back as a new store.
+
+mod replace_store;
+mod scrub;
+
+pub(crate) use replace_store::{Replacement, request_if_needed};
+pub(crate) use scrub::Scrubber;

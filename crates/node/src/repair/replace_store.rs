@@ -1,0 +1,166 @@
+//! Sets a damaged or rolled-back store aside, so that the node joins its cluster again as a new store.
+//!
+//! Nothing is moved until another node confirms that the control plane and every shard have a
+//! majority without this store. So a mistake that makes all stores look damaged, such as a log
+//! device that is not mounted, stops the nodes and costs no data.
+
+use crate::local_store::LocalStore;
+use crate::runtime::{Cluster, Inquirer, known_peers};
+use crate::settings::{ClusterSettings, NodeSettings};
+use kvorum_catalog::files::{failed, list, write_whole};
+use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::fs::Fs;
+use std::path::Path;
+use std::time::Duration;
+
+/// The directory that keeps the last store that was set aside.
+const KEPT: &str = "damaged";
+/// Its name while files are moved into it. A start that finds it finishes the move.
+const MOVING: &str = "damaged.tmp";
+/// Written by a running node that wants its next start to replace the store. It contains the reason.
+const REQUEST: &str = "REPLACE";
+/// Left in place: the lock, and the mount point of a file system.
+const STAYING: [&str; 5] = [KEPT, MOVING, known_peers::FILE, "LOCK", "lost+found"];
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// How often a store that can still be opened asks. After that it serves again.
+const REQUEST_TRIES: usize = 10;
+
+/// The replacement of the store of a node that has other nodes in its cluster.
+pub(crate) struct Replacement<'a> {
+    fs: &'a dyn Fs,
+    settings: &'a NodeSettings,
+    cluster: &'a ClusterSettings,
+    peers: Vec<String>,
+}
+
+impl<'a> Replacement<'a> {
+    /// `None` if there are no other nodes that could give the data back.
+    pub(crate) fn of(fs: &'a dyn Fs, settings: &'a NodeSettings) -> Option<Replacement<'a>> {
+        let cluster = settings.cluster.as_ref()?;
+        let peers = known_peers::read(fs, &settings.data_dir, cluster);
+        (!peers.is_empty()).then_some(Replacement { fs, settings, cluster, peers })
+    }
+
+    /// Finishes a replacement that was interrupted, or that the last run has requested. Blocks.
+    pub(crate) fn resume(&self) -> Result<()> {
+        let dir = &self.settings.data_dir;
+        if self.exists(&dir.join(MOVING))? {
+            return self.set_aside();
+        }
+        let request = dir.join(REQUEST);
+        if !self.exists(&request)? {
+            return Ok(());
+        }
+        let why = "a file with the node's own state is damaged";
+        if self.wait_for_permission(why, REQUEST_TRIES)? {
+            return self.set_aside();
+        }
+        self.fs.remove(&request).map_err(|error| failed("remove", &request, error))
+    }
+
+    /// Replaces a store that cannot be used, for the reason `why`. Blocks until the cluster can do without it.
+    pub(crate) fn run(&self, why: &str) -> Result<()> {
+        self.wait_for_permission(why, usize::MAX)?;
+        self.set_aside()
+    }
+
+    fn wait_for_permission(&self, why: &str, tries: usize) -> Result<bool> {
+        let inquirer = Inquirer::start(self.cluster)?;
+        let mut logged = String::new();
+        for _ in 0..tries {
+            let Err(obstacle) = inquirer.may_be_replaced(&self.peers) else {
+                let kept = self.settings.data_dir.join(KEPT);
+                let kept = kept.display();
+                tracing::warn!(
+                    event = "store_damaged",
+                    "{why}. The store is moved to {kept}, which can be deleted later, and this node gets its data from the others"
+                );
+                return Ok(true);
+            };
+            if obstacle != logged {
+                tracing::error!(
+                    event = "store_damaged",
+                    "{why}. This node replaces its store as soon as the others can do without it ({obstacle}): start the other nodes, or see `kvorum cluster status` there"
+                );
+                logged = obstacle;
+            }
+            inquirer.pause(ASK_EVERY);
+        }
+        Ok(false)
+    }
+
+    /// The data directory is finished last, because its unfinished move makes the next start repeat everything.
+    fn set_aside(&self) -> Result<()> {
+        let dir = &self.settings.data_dir;
+        let lock = dir.join("LOCK");
+        let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
+        self.begin_move(dir)?;
+        if let Some(wal_dir) = self.settings.wal_dir.as_deref().filter(|wal_dir| !wal_dir.starts_with(dir)) {
+            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !STAYING.contains(&entry.name.as_str()));
+            if has_log || self.exists(&wal_dir.join(MOVING))? {
+                self.begin_move(wal_dir)?;
+                self.finish_move(wal_dir)?;
+            }
+        }
+        self.finish_move(dir)
+    }
+
+    fn begin_move(&self, dir: &Path) -> Result<()> {
+        let moving = dir.join(MOVING);
+        self.fs.create_dir_all(&moving).map_err(|error| failed("create", &moving, error))?;
+        self.sync(dir)
+    }
+
+    fn finish_move(&self, dir: &Path) -> Result<()> {
+        let (moving, kept) = (dir.join(MOVING), dir.join(KEPT));
+        for entry in list(self.fs, dir)?.iter().filter(|entry| !STAYING.contains(&entry.name.as_str())) {
+            let from = dir.join(&entry.name);
+            self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
+        }
+        self.sync(&moving)?;
+        if self.exists(&kept)? {
+            self.remove_all(&kept)?;
+        }
+        self.sync(dir)?;
+        self.fs.rename(&moving, &kept).map_err(|error| failed("rename", &moving, error))?;
+        self.sync(dir)
+    }
+
+    fn remove_all(&self, dir: &Path) -> Result<()> {
+        for entry in list(self.fs, dir)? {
+            let path = dir.join(&entry.name);
+            match entry.is_dir {
+                true => self.remove_all(&path)?,
+                false => self.fs.remove(&path).map_err(|error| failed("remove", &path, error))?,
+            }
+        }
+        self.fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
+    }
+
+    fn exists(&self, path: &Path) -> Result<bool> {
+        self.fs.exists(path).map_err(|error| failed("look for", path, error))
+    }
+
+    fn sync(&self, dir: &Path) -> Result<()> {
+        self.fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    }
+}
+
+/// Asks the next start to replace the store, if it has damage that no replica can repair and the
+/// cluster can do without this node. Returns whether the node should now restart.
+pub(crate) fn request_if_needed(local: &LocalStore, cluster: &Cluster) -> Result<bool, Error> {
+    let damage = local.store.damage();
+    let is_available = |name: &str| {
+        let namespaces = local.namespaces.all().filter(|namespace| namespace.id.mode() == Mode::Available);
+        namespaces.flat_map(|namespace| local.trees(namespace.id)).any(|(_, tree)| &*tree.name() == name)
+    };
+    let is_own = |name: &str| [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE].contains(&name) || is_available(name);
+    let Some((_, error)) = damage.iter().find(|(tree, _)| is_own(tree)) else { return Ok(false) };
+    if !cluster.control.obstacles_to_stopping(cluster.me).is_empty() {
+        return Ok(false);
+    }
+    write_whole(&*local.fs, &local.settings.data_dir.join(REQUEST), format!("{error}\n").as_bytes())?;
+    Ok(true)
+}

@@ -1,0 +1,90 @@
+//! The digest of a replica of a strong shard, which `kvorum cluster verify` compares.
+
+use crate::local_store::LocalStore;
+use crate::orphans::Purged;
+use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The applied index of this node's replica, and the digest of its data at a version. Waits for the disk.
+pub(crate) fn replica_digest(
+    local: &LocalStore,
+    shard: ShardId,
+    at: Option<u64>,
+    expired_ms: u64,
+) -> Result<(u64, Option<u64>)> {
+    let gone = || Error::Storage("there is no member of this shard here".into());
+    let index = local.shard(shard).ok_or_else(gone)?;
+    let (checkpoint, tree) = {
+        let writer = index.latch();
+        let replica = writer.replica.as_deref().filter(|replica| replica.is_readable()).ok_or_else(gone)?;
+        (replica.applied().op.version(), replica.tree().clone())
+    };
+    let Some(at) = at.filter(|at| *at <= checkpoint) else { return Ok((checkpoint, None)) };
+    let salt = local.epoch ^ u64::from(local.store_id[0]);
+    Ok((checkpoint, tree_digest(&tree, at, expired_ms, salt)?))
+}
+
+/// `None` if the history does not reach back to `at`. An entry that a lookup does not find as the scan
+/// does is hashed again with `salt`, so that two replicas with the same defect still differ.
+fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Option<u64>> {
+    let view = View::at(at);
+    let range = match tree.range(.., &view, Direction::Forward) {
+        Ok(range) => range,
+        Err(kvorum_engine::Error::HistoryGone { .. }) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let mut purged = Purged::read(tree, &view)?;
+    let mut digest = 0;
+    for found in range {
+        let (key, found) = found?;
+        if !purged.has(&key, found.version)
+            && found.kind == FoundKind::Value
+            && found.expires_at.is_none_or(|expires_at| expires_at > expired_ms)
+        {
+            digest ^= xxh3_64_with_seed(&key, found.version);
+            // Clients read by lookups, which take another path through the tables than a scan. The
+            // digest changes only if the two disagree, so it can be compared with that of earlier releases.
+            let looked_up = tree.get(&key, &view)?.filter(Found::is_value);
+            if !looked_up.is_some_and(|other| other.version == found.version && other.value == found.value) {
+                digest ^= xxh3_64_with_seed(&key, salt);
+            }
+        }
+    }
+    Ok(Some(digest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Node, NodeParts, NodeSettings};
+    use kvorum_engine::{Attributes, Batch, Durability, TreeSettings};
+
+    /// Only scans were compared, so a replica whose lookups returned old values counted as equal.
+    #[test]
+    fn a_replica_whose_lookups_disagree_with_its_scans_has_another_digest() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
+        let node = Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap();
+        let store = &node.inner.store;
+        let digest = |name: &str, versions: [u64; 2], salt: u64| {
+            let tree = store.tree(name, TreeSettings::with_history()).unwrap();
+            for version in versions {
+                let mut batch = Batch::new();
+                batch.put(
+                    &tree,
+                    &kvorum_catalog::keys::user_key(b"k"),
+                    version,
+                    &[version as u8],
+                    Attributes::default(),
+                );
+                drop(store.write(&batch, Durability::Buffered).unwrap());
+                store.flush().unwrap();
+            }
+            tree_digest(&tree, 9, 0, salt).unwrap().unwrap()
+        };
+        let sound = digest("first", [1, 2], 11);
+        assert_eq!(digest("second", [1, 2], 12), sound);
+        assert_ne!(digest("misordered", [2, 1], 13), sound);
+    }
+}

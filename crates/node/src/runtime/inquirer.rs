@@ -1,0 +1,72 @@
+//! Asks other nodes a question on behalf of a node that has no usable store.
+
+use super::control_links::ControlLinks;
+use super::inbound::refuse;
+use super::start::transport_settings;
+use crate::settings::ClusterSettings;
+use bytes::Bytes;
+use kvorum_catalog::{Error, Result};
+use kvorum_sync::{Lane, StoreId};
+use kvorum_transport::{Channel, Handler, Identity, Pending, Transport};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+pub(crate) struct Inquirer {
+    name: String,
+    links: ControlLinks,
+    runtime: Runtime,
+}
+
+/// Takes part in nothing.
+struct Absent;
+
+impl Handler for Absent {
+    fn message(&self, _: StoreId, _: Lane, _: Channel, _: Bytes) {}
+
+    fn call(&self, _: StoreId, _: Channel, _: Bytes) -> Pending<Result<Bytes, String>> {
+        refuse("the node is starting")
+    }
+
+    fn non_peer_call(&self, _: &Identity, _: Channel, _: Bytes) -> Pending<Result<Bytes, String>> {
+        refuse("the node is starting")
+    }
+
+    fn reachable(&self, _: StoreId, _: bool) {}
+}
+
+impl Inquirer {
+    pub(crate) fn start(settings: &ClusterSettings) -> Result<Inquirer> {
+        let failed =
+            |error: &dyn std::error::Error| Error::Storage(format!("cannot ask the other nodes: {error}"));
+        let (store, name) = (StoreId(fastrand::u64(1..)), settings.name.clone());
+        let identity =
+            Identity { store, name: name.clone(), cluster: None, empty: true, map_version: 0, life: store.0 };
+        let socket = settings.listener.socket().map_err(|error| failed(&error))?;
+        let transport = Transport::start(
+            transport_settings(settings, store.0),
+            socket,
+            identity.clone(),
+            std::sync::Arc::new(Absent),
+        );
+        let links = ControlLinks::new(transport.map_err(|error| failed(&error))?, identity);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        Ok(Inquirer { name, links, runtime: runtime.map_err(|error| failed(&error))? })
+    }
+
+    /// Whether one of the nodes confirms that the cluster can do without this node's store; otherwise why not. Blocks.
+    pub(crate) fn may_be_replaced(&self, addresses: &[String]) -> Result<(), String> {
+        let mut obstacles = Vec::new();
+        for address in addresses {
+            match self.runtime.block_on(kvorum_control::may_be_replaced(&self.links, address, &self.name)) {
+                Ok(()) => return Ok(()),
+                Err(obstacle) if obstacles.contains(&obstacle) => {}
+                Err(obstacle) => obstacles.push(obstacle),
+            }
+        }
+        Err(obstacles.join("; "))
+    }
+
+    pub(crate) fn pause(&self, time: Duration) {
+        self.runtime.block_on(async { tokio::time::sleep(time).await });
+    }
+}

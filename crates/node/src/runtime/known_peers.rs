@@ -1,0 +1,51 @@
+//! The addresses of the other nodes, in a text file beside the store. A node whose store cannot be
+//! opened needs them to find its cluster again.
+
+use crate::settings::{Bootstrap, ClusterSettings};
+use kvorum_catalog::Result;
+use kvorum_catalog::files::{failed, write_whole};
+use kvorum_engine::fs::Fs;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+pub(crate) const FILE: &str = "PEERS";
+/// Enough for the most nodes that a cluster can have, with the longest addresses.
+const BYTES_MAX: usize = 256 << 10;
+
+/// The addresses in the file and those in the settings. It is empty without the file, because the
+/// store then never had other nodes.
+pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<String> {
+    let Ok(file) = fs.open(&dir.join(FILE), false) else { return Vec::new() };
+    let mut bytes = vec![0; BYTES_MAX];
+    let length = file.read_at(&mut bytes, 0).unwrap_or(0);
+    bytes.truncate(length);
+    let mut addresses: BTreeSet<String> =
+        String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect();
+    match &settings.bootstrap {
+        Bootstrap::Alone => {}
+        Bootstrap::Join(address) => addresses.extend([address.clone()]),
+        Bootstrap::Peers(peers) => {
+            addresses.extend(
+                peers.iter().filter(|(name, _)| *name != settings.name).map(|(_, address)| address.clone()),
+            );
+        }
+    }
+    addresses.into_iter().collect()
+}
+
+/// Writes the file, or removes it if there are no other nodes. Blocks.
+pub(super) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()> {
+    let path = dir.join(FILE);
+    if addresses.is_empty() {
+        return match fs.remove(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("remove", &path, error)),
+            _ => Ok(()),
+        };
+    }
+    // Renamed into place, so that a crash never leaves a store with other nodes without the file.
+    let unfinished = path.with_extension("tmp");
+    let _ = fs.remove(&unfinished);
+    write_whole(fs, &unfinished, (addresses.join("\n") + "\n").as_bytes())?;
+    fs.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, error))?;
+    fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+}

@@ -1,0 +1,88 @@
+//! Nodes whose log does not return from a sync.
+
+use super::{World, requests, run, within, words};
+use crate::Session;
+use kvorum_catalog::keys::{shard_of, user_key};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_engine::View;
+use kvorum_engine::fs::sim::SimFs;
+use kvorum_model::Reply;
+use std::sync::mpsc;
+use std::time::Duration;
+
+const KEY: &[u8] = b"k";
+
+/// Three nodes on simulated disks, and the one that leads the shard of the key.
+async fn world() -> (World, usize) {
+    let world = World::with_disks(3, (0..3).map(|number| (number, SimFs::new(number as u64))).collect());
+    world.settle().await;
+    world.put(KEY, b"old").await;
+    world.everywhere(KEY, b"old").await;
+    let leader = world.leader(KEY).unwrap();
+    (world, leader)
+}
+
+/// The next sync of the node's log hangs until the returned sender is dropped.
+fn hang(world: &World, number: usize) -> mpsc::Sender<()> {
+    let (release, released) = mpsc::channel::<()>();
+    world.disks[&number].slow_sync(".wal", Duration::ZERO, move || _ = released.recv());
+    release
+}
+
+async fn poll(mut condition: impl FnMut() -> bool) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(10));
+    while !condition() {
+        ticks.tick().await;
+    }
+}
+
+/// Only finished syncs were measured, so one that never finished went unnoticed.
+#[test]
+fn a_sync_that_hangs_is_reported_and_its_node_loses_the_leadership() {
+    run(async {
+        let (world, leader) = world().await;
+        let release = hang(&world, leader);
+        let (hung, other) = (world.node(leader), world.node((leader + 1) % 3));
+        let writer = other.clone();
+        let write = tokio::spawn(async move {
+            writer.serve(&mut Session::new(), &requests(NamespaceId::ZERO, &words(["SET k new"]))).await
+        });
+        let name = format!("n{leader}");
+        let leads_nothing = other
+            .cluster_until(|status| status.shards.iter().all(|shard| shard.leader.as_ref() != Some(&name)));
+        within("the others lead", other, leads_nothing).await;
+        let is_reported = || other.problems().iter().any(|problem| problem.code == "disk_stalled");
+        within("it is reported", other, poll(is_reported)).await;
+        drop(release);
+        write.await.unwrap();
+        within("it is ready again", hung, poll(|| hung.unready().is_none())).await;
+    });
+}
+
+/// The read was sent again to the next leader, which had kept the later write.
+#[test]
+fn a_retried_read_does_not_see_a_later_write_of_its_pipeline() {
+    run(async {
+        let (mut world, leader) = world().await;
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        // The followers store the write but do not acknowledge it, so the leader dies without a reply.
+        let releases = followers.map(|number| hang(&world, number));
+        let gateway = world.node(followers[0]).clone();
+        let pipeline = tokio::spawn(async move {
+            gateway
+                .serve(&mut Session::new(), &requests(NamespaceId::ZERO, &words(["GET k", "SET k new"])))
+                .await
+        });
+        let has_write = |number: &usize| {
+            let tree = world.node(*number).inner.tree(shard_of(NamespaceId::ZERO, KEY)).unwrap();
+            tree.get(&user_key(KEY), &View::newest()).unwrap().is_some_and(|found| &*found.value == b"new")
+        };
+        within("a follower has the write", world.node(leader), poll(|| followers.iter().any(has_write)))
+            .await;
+        world.node(leader).inner.cluster.get().unwrap().stop();
+        world.nodes[leader] = None;
+        drop(releases);
+        let replies = pipeline.await.unwrap();
+        assert_ne!(replies[0], Reply::bulk("new"), "{replies:?}");
+    });
+}
