@@ -58,6 +58,8 @@ pub struct Settings {
     /// What flushes and compactions may read and write in a second, in bytes; 0, the default: as much as the device gives. Flushes count and never wait;
     /// compactions wait, until so much has piled up that writes would soon be slowed.
     pub background_bytes_per_second: u64,
+    /// The number of table and blob files that are kept open for reading. Default 512.
+    pub open_files_max: usize,
     /// Entries that declare others garbage. Default `None`: then no entry does, and what it covers only takes space.
     pub purge: Option<PurgeKeys>,
     /// Keys that are scanned apart from each other although they have the same first byte. Default `None`.
@@ -120,6 +122,7 @@ impl Default for Settings {
             filter_bits_per_key: 10,
             compression: true,
             background_bytes_per_second: 0,
+            open_files_max: 512,
             purge: None,
             sections: None,
             background_threads: true,

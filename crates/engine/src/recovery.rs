@@ -28,8 +28,6 @@ const FORMAT_FIRST: u32 = 1;
 /// With purge markers and what they cover.
 pub(crate) const FORMAT_NEWEST: u32 = 2;
 const FORMATS: &str = "1 and 2";
-/// Files that are open at once for reading.
-const OPEN_FILES_MAX: usize = 512;
 /// Space in the log's buffer beside the largest batch.
 const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 
@@ -108,7 +106,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
 }
 
 fn files_in(path: &Path, settings: &Settings, parts: &Parts) -> Arc<Files> {
-    let cache = CacheSettings { bytes_max: settings.cache_bytes(), open_files_max: OPEN_FILES_MAX };
+    let cache = CacheSettings { bytes_max: settings.cache_bytes(), open_files_max: settings.open_files_max };
     Arc::new(Files {
         fs: Arc::clone(&parts.fs),
         cache: Arc::new(Cache::new(cache)),

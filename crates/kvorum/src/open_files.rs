@@ -1,24 +1,45 @@
-//! How many files the process may have open, and how many of them clients may take: each connection is one.
+//! Divides the process's limit of open files between client connections and the store.
 
-/// Kept back from clients: the store has up to 512 tables open, beside its log and what it is writing; then there are other nodes, a backup, and
-/// 16 more connections for operators.
-const KEPT_BACK: u64 = 640;
+/// The number of tables that the store keeps open if the limit allows it.
+const TABLES_MAX: u64 = 512;
 
-/// Raises the limit as far as the system lets this process, and answers for how many clients it is enough.
+/// Descriptors for the log, files that are being written, other nodes, a backup, and the connections that
+/// are reserved for operators and probes.
+const OTHER_FILES: u64 = 128;
+
+/// Descriptors that clients cannot use.
+const KEPT_BACK: u64 = TABLES_MAX + OTHER_FILES;
+
+/// Returns the number of clients that the limit allows, after raising it as far as possible.
 pub(crate) fn clients_fitting() -> usize {
-    match rlimit::increase_nofile_limit(u64::MAX) {
-        Ok(limit) => fitting(limit),
-        Err(error) => {
-            tracing::warn!("the limit of open files could not be raised: {error}");
-            rlimit::Resource::NOFILE.get().map_or(usize::MAX, |(soft, _)| fitting(soft))
-        }
-    }
+    fitting(raise_limit())
+}
+
+/// Returns the number of tables that the store may keep open, after raising the limit as far as possible.
+pub(crate) fn tables_fitting() -> usize {
+    tables_within(raise_limit())
+}
+
+fn raise_limit() -> u64 {
+    rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
+        tracing::warn!("the limit of open files could not be raised: {error}");
+        rlimit::Resource::NOFILE.get().map_or(u64::MAX, |(soft, _)| soft)
+    })
+}
+
+fn kept_back(limit: u64) -> u64 {
+    KEPT_BACK.min(limit / 8 * 5)
+}
+
+/// The table cache shrinks first, because a table that is not in it is simply opened again.
+fn tables_within(limit: u64) -> usize {
+    let kept = kept_back(limit);
+    usize::try_from(kept.saturating_sub(OTHER_FILES).max(kept / 8).max(1)).unwrap_or(usize::MAX)
 }
 
 /// Of a small limit the store gets the larger part all the same: without files it takes no writes.
 fn fitting(limit: u64) -> usize {
-    let kept = KEPT_BACK.min(limit / 8 * 5);
-    usize::try_from((limit - kept).max(1)).unwrap_or(usize::MAX)
+    usize::try_from((limit - kept_back(limit)).max(1)).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -32,5 +53,10 @@ mod tests {
         assert_eq!(fitting(1024), 384);
         assert_eq!(fitting(256), 96);
         assert_eq!(fitting(0), 1);
+    }
+
+    #[test]
+    fn the_table_cache_shrinks_with_the_limit() {
+        assert_eq!([u64::MAX, 1024, 512, 256, 64, 0].map(tables_within), [512, 512, 192, 32, 5, 1]);
     }
 }

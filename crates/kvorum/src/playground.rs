@@ -62,6 +62,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         let door = bound.resp_cluster_address().unwrap_or(any);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
+        settings.open_files_max = Some(open_files::tables_fitting() / nodes);
         let mut cluster = ClusterSettings::new(name, listener);
         cluster.tidy = Some(allocator::collect);
         cluster.threads = bound.threads();

@@ -135,6 +135,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.database_shards = settings.database_shards as u16;
+    node.open_files_max = Some(open_files::tables_fitting());
     node.keep_whole_wal = settings.keep_whole_wal;
     node.max_clock_skew_ms = settings.max_clock_skew_ms as u64;
     node

@@ -35,6 +35,8 @@ pub struct NodeSettings {
     pub entity_namespace: String,
     /// Shards of each numbered database, where this node is new or founds a cluster with nothing in it.
     pub database_shards: u16,
+    /// The number of table and blob files that the store keeps open. `None`: the engine's default.
+    pub open_files_max: Option<usize>,
     /// Keep all of the write-ahead log, so that an empty data folder can be rebuilt from it.
     pub keep_whole_wal: bool,
     /// What a good clock may differ from another one, in milliseconds. One that differs more is taken for wrong.
@@ -67,6 +69,7 @@ impl NodeSettings {
             durability: Durability::Synced,
             entity_namespace: "entity".to_owned(),
             database_shards: SHARDS_DEFAULT,
+            open_files_max: None,
             keep_whole_wal: false,
             max_clock_skew_ms: 500,
             backup_retry_ms: 20_000,

@@ -18,7 +18,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
 /// Interval of the search for idle connections.
@@ -203,6 +203,7 @@ async fn accept_all(
     let (resp, cluster, http) = (resp?, cluster?, http?);
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
+    let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
     let _expiry = Ended(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _history = Ended(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
     let _users = Ended(tokio::spawn(acl::follow(Arc::clone(shared))).abort_handle());
@@ -227,7 +228,7 @@ async fn accept_all(
         };
         match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) => {
-                let Some(arrival) = admit(shared, stream, peer, endpoint) else { continue };
+                let Some(arrival) = admit(shared, &probes, stream, peer, endpoint) else { continue };
                 // Round robin: connections that arrive together tend to cause the same load.
                 next = (next + 1) % threads.len();
                 let Some(thread) = threads.get(next) else { continue };
@@ -267,29 +268,44 @@ fn places(clients_max: usize, peer: IpAddr, own: IpAddr) -> usize {
     clients_max.saturating_add(if is_near { OPERATORS_MAX } else { 0 })
 }
 
+/// The error for clients beyond `maxclients`.
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
 /// The error for clients of other machines in protected mode.
 const DENIED: &str = "DENIED Kvorum is running in protected mode because no password is set and this client comes from another machine. \
      Set a password (--requirepass SECRET, or CONFIG SET requirepass SECRET from this machine), or start it with --protected-mode no if \
      everybody who can reach it may use it.";
 
 /// Refuses a connection beyond `maxclients` or in protected mode, with the reason. Clients that may
-/// use TLS are told of protected mode after the handshake.
-fn admit(shared: &Shared, stream: TcpStream, peer: SocketAddr, endpoint: Endpoint) -> Option<Arrival> {
+/// use TLS are told of protected mode after the handshake. An HTTP connection beyond `maxclients` is
+/// accepted for a health check or a scrape if `probes` has a permit.
+fn admit(
+    shared: &Shared,
+    probes: &Arc<Semaphore>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    endpoint: Endpoint,
+) -> Option<Arrival> {
     let settings = shared.settings();
     let foreign = !peer.ip().to_canonical().is_loopback();
     let own = stream.local_addr().map_or(peer.ip(), |own| own.ip());
     let places = places(settings.max_clients, peer.ip(), own);
     let is_denied = settings.protected_mode && foreign && shared.acl.table().is_open(&settings);
     let is_plain = shared.certificates.is_none();
+    let denied = is_denied.then_some(DENIED);
     let (status, reason) = if is_denied && is_plain {
         ("403 Forbidden", DENIED)
-    } else if !shared.clients.take_place(places) {
-        crate::counters::add(&shared.counters.refused, 1);
-        ("503 Service Unavailable", "ERR max number of clients reached")
-    } else {
+    } else if shared.clients.take_place(places) {
         crate::counters::add(&shared.counters.connections, 1);
         crate::counters::add(&shared.counters.http_connections, usize::from(endpoint == Endpoint::Http));
-        return Some(Arrival { stream, peer, endpoint, denied: is_denied.then_some(DENIED) });
+        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: None });
+    } else if endpoint == Endpoint::Http
+        && let Ok(permit) = Arc::clone(probes).try_acquire_owned()
+    {
+        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: Some(permit) });
+    } else {
+        crate::counters::add(&shared.counters.refused, 1);
+        ("503 Service Unavailable", TOO_MANY_CLIENTS)
     };
     if is_plain {
         // The text is short and the socket buffer empty, so this does not block. The connection is

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 /// Capacity of the queue of accepted connections.
@@ -40,6 +40,8 @@ pub(crate) struct Arrival {
     pub(crate) endpoint: Endpoint,
     /// Why the client is refused, once it is known how to tell it.
     pub(crate) denied: Option<&'static str>,
+    /// Set if the connection is one of those reserved for probes, which do not count towards `maxclients`.
+    pub(crate) probe_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A worker that has started. It ends once the sender of its connections is dropped and these have finished.
@@ -124,7 +126,9 @@ async fn serve(
             Some(_) = tasks.join_next() => continue,
         };
         let Some(arrival) = arrival else { break };
-        if let Err(error) = take(&shared, &thread, arrival, &mut tasks) {
+        if arrival.probe_permit.is_some() {
+            tasks.spawn(http::probes::serve(arrival, Arc::clone(&shared)));
+        } else if let Err(error) = take(&shared, &thread, arrival, &mut tasks) {
             shared.clients.leave_place();
             tracing::debug!("a connection was lost before it was served: {error}");
         }

@@ -111,6 +111,37 @@ fn clients_leave_files_for_the_store() {
     assert_eq!(first.call(&["SET", "k", "v"]), Reply::ok());
 }
 
+// Regression: the store kept up to 512 tables open whatever the limit was, and no client could connect.
+#[test]
+fn the_store_leaves_files_for_clients() {
+    let folder = tempfile::tempdir().unwrap();
+    let start_limited = || {
+        let flags = ["--durability", "written", "--database-shards", "480"];
+        let program = command(&folder.path().join("data"), &flags);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "ulimit -n 256 && exec \"$0\" \"$@\""]);
+        Node::spawn(shell.arg(program.get_program()).args(program.get_args()))
+    };
+    let keys: Vec<String> = (0..2000).map(|number| format!("key:{number}")).collect();
+    let node = start_limited();
+    let mut client = node.connect();
+    for key in &keys {
+        assert_eq!(client.call(&["SET", key, "v"]), Reply::ok());
+    }
+    // This writes a table for each shard.
+    assert_eq!(client.call(&["SAVE"]), Reply::ok());
+    node.kill();
+    let node = start_limited();
+    let mut client = node.connect();
+    for key in &keys {
+        assert_eq!(client.call(&["GET", key]), Reply::bulk("v"));
+    }
+    let mut others: Vec<Client> = (0..95).map(|_| node.connect()).collect();
+    for other in &mut others {
+        assert_eq!(other.call(&["SET", "k", "v"]), Reply::ok());
+    }
+}
+
 #[test]
 fn changed_settings_are_written_into_the_file() {
     let folder = tempfile::tempdir().unwrap();

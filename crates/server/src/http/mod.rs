@@ -28,6 +28,7 @@ mod namespaces;
 mod once;
 mod other_nodes;
 mod permit;
+pub(crate) mod probes;
 mod query;
 mod request_times;
 mod routes;
@@ -83,28 +84,13 @@ const HEADER_BYTES_MAX: usize = 64 * 1024;
 pub(crate) async fn serve(stream: Stream, shared: Arc<Shared>, local: Arc<Local>, account: Arc<Account>) {
     let stopping = shared.shutdown.clone();
     let access = Access::of(&stream, &shared);
-    let service = hyper::service::service_fn(|request| {
+    let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
         let (shared, local, account) = (Arc::clone(&shared), Arc::clone(&local), Arc::clone(&account));
         let access = access.clone();
         async move {
             let _busy = local.begin();
-            counters::add(&shared.counters.requests, 1);
-            let begun = crate::time::now();
-            let (route, method) = (routes::pattern(request.uri().path()), request.method().clone());
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
-            let is_login = route == routes::SESSION && method == Method::POST;
-            let gives_password = is_login || request.headers().contains_key(AUTHORIZATION);
-            let (uri, traced) = (request.uri().clone(), Traced::of(request.headers()));
-            let response = traced.answer(answer(&shared, access, &account, request)).await;
-            let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };
-            slow_log::note(&shared, &finished, account.peer(), begun.elapsed());
-            if gives_password && response.status() == StatusCode::UNAUTHORIZED {
-                shared.logins.fail(account.peer().ip(), crate::time::now());
-                let event = audit::Event::new("login_failed").with("client", account.peer().to_string());
-                shared.audit.add(event.with("protocol", "http"));
-                tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
-            }
-            shared.http_times.note(route, method.as_str(), response.status().as_u16(), begun.elapsed());
+            let response = answer_and_record(&shared, access, &account, request).await;
             Ok::<_, Infallible>(response.map(|body| body.held(Reservation::new(&shared.memory, &account))))
         }
     });
@@ -121,6 +107,32 @@ pub(crate) async fn serve(stream: Stream, shared: Arc<Shared>, local: Arc<Local>
     if let Err(error) = ended {
         tracing::debug!("an HTTP connection ended early: {error}");
     }
+}
+
+/// Answers a request, and records it in the metrics, the slow log and, if its login fails, the audit log.
+async fn answer_and_record(
+    shared: &Arc<Shared>,
+    access: Access,
+    account: &Account,
+    request: Request<Upload>,
+) -> Response<Body> {
+    counters::add(&shared.counters.requests, 1);
+    let begun = crate::time::now();
+    let (route, method) = (routes::pattern(request.uri().path()), request.method().clone());
+    let is_login = route == routes::SESSION && method == Method::POST;
+    let gives_password = is_login || request.headers().contains_key(AUTHORIZATION);
+    let (uri, traced) = (request.uri().clone(), Traced::of(request.headers()));
+    let response = traced.answer(answer(shared, access, account, request)).await;
+    let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };
+    slow_log::note(shared, &finished, account.peer(), begun.elapsed());
+    if gives_password && response.status() == StatusCode::UNAUTHORIZED {
+        shared.logins.fail(account.peer().ip(), crate::time::now());
+        let event = audit::Event::new("login_failed").with("client", account.peer().to_string());
+        shared.audit.add(event.with("protocol", "http"));
+        tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+    }
+    shared.http_times.note(route, method.as_str(), response.status().as_u16(), begun.elapsed());
+    response
 }
 
 /// Settings of the HTTP protocol.

@@ -75,7 +75,10 @@ fn a_connection_keeps_its_session_on_its_way_to_another_thread_and_back_and_can_
         let (stream, peer) = listener.accept().unwrap();
         stream.set_nonblocking(true).unwrap();
         assert!(shared.clients.take_place(9));
-        senders[1].try_send(Arrival { stream, peer, endpoint: Endpoint::Resp, denied: None }).ok().unwrap();
+        senders[1]
+            .try_send(Arrival { stream, peer, endpoint: Endpoint::Resp, denied: None, probe_permit: None })
+            .ok()
+            .unwrap();
         BufReader::new(client)
     };
     let call = |client: &mut BufReader<TcpStream>, command: &str| {

@@ -1,6 +1,6 @@
 //! Refused input: protocol errors, browsers, too many clients.
 
-use crate::client::{encode, start, start_with};
+use crate::client::{Running, encode, start, start_with};
 
 #[test]
 fn broken_input_is_told_and_closed_after_what_came_before() {
@@ -39,6 +39,26 @@ fn one_client_too_many() {
     assert_eq!(server.connect().rest(), "-ERR max number of clients reached\r\n");
     assert_eq!(first.call("CONFIG SET maxclients 2"), "+OK|");
     assert_eq!(server.connect().call("PING"), "+PONG|");
+}
+
+// Regression: probes counted as clients, so a supervisor killed a node whose connections were all in use.
+#[test]
+fn probes_are_answered_when_all_connections_are_in_use() {
+    let server = start_with(|settings| settings.max_clients = 1);
+    let mut clients: Vec<_> = (0..17).map(|_| server.connect()).collect();
+    assert!(clients.iter_mut().all(|client| client.call("PING") == "+PONG|"));
+    // More requests than there are reserved connections. `rest` returns only if the server closes each.
+    for _ in 0..4 {
+        for (path, status) in [("/healthz", 200), ("/readyz", 200), ("/metrics", 200), ("/v1/status", 503)] {
+            let mut probe = Running::connect_to(server.http);
+            probe.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+            let response = probe.rest();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
+        }
+    }
+    // A client that sends nothing is disconnected.
+    Running::connect_to(server.http).rest();
+    assert_eq!(server.connect().rest(), "-ERR max number of clients reached\r\n");
 }
 
 #[test]

@@ -1,0 +1,56 @@
+//! Connections that are reserved for `/healthz`, `/readyz` and `/metrics` once `maxclients` is reached.
+//!
+//! Without them a supervisor would kill a node that is merely busy. Each connection serves one request and
+//! has short timeouts, so that other clients cannot occupy it for long.
+
+use super::answer::Answer;
+use super::auth::Access;
+use super::upload::Upload;
+use crate::listener::TOO_MANY_CLIENTS;
+use crate::shared::Shared;
+use crate::worker::Arrival;
+use crate::{counters, tls};
+use hyper::body::Incoming;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The number of reserved connections.
+pub(crate) const CONNECTIONS_MAX: usize = 8;
+
+/// The timeout for the TLS handshake, and again for the request's headers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The timeout for the request and its response together.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+
+/// Serves one request on a reserved connection. Requests for other paths get 503.
+pub(crate) async fn serve(arrival: Arrival, shared: Arc<Shared>) {
+    let Arrival { stream, peer, endpoint, denied, probe_permit: _permit } = arrival;
+    let Ok(socket) = tokio::net::TcpStream::from_std(stream) else { return };
+    let opened = timeout(REQUEST_TIMEOUT, tls::open(socket, peer, endpoint, denied, &shared)).await;
+    let Ok(Some(stream)) = opened else { return };
+    let (access, account) = (Access::of(&stream, &shared), shared.memory.account(peer));
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
+        let (shared, access, account) = (Arc::clone(&shared), access.clone(), Arc::clone(&account));
+        async move {
+            if !PATHS.contains(&request.uri().path()) {
+                counters::add(&shared.counters.refused, 1);
+                return Ok(Answer::text(StatusCode::SERVICE_UNAVAILABLE, TOO_MANY_CLIENTS).into_response());
+            }
+            let request = request.map(|body| Upload::new(body, &shared.memory, &account));
+            Ok::<_, Infallible>(super::answer_and_record(&shared, access, &account, request).await)
+        }
+    });
+    let mut protocol = super::protocol();
+    protocol.keep_alive(false).header_read_timeout(REQUEST_TIMEOUT);
+    let connection = protocol.serve_connection(TokioIo::new(stream), service);
+    if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, connection).await {
+        tracing::debug!("a reserved HTTP connection ended early: {error}");
+    }
+}
