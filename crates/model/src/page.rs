@@ -144,7 +144,9 @@ client is connected to, also for what is written at other nodes.
 
 - **Order.** For each key, the clients of one node are served in the order in which they came, one at a time. On a node without a cluster that happens
   before the next command of the connection that pushed, so each client gets the same element as from Redis; in a cluster several may have been pushed by
-  then. An element that was taken for a client that is gone by then goes back to its end of the list. Clients of different nodes race. With
+  then. An element that was taken for a client that is gone by then goes back to its end of the list. In a cluster the client's node does
+  this in the background, also after `UNKNOWN`. It tries for 45 s, and logs a warning if it fails; if the node stops meanwhile, the element is lost. Pops
+  under `CLIENT REQUESTID` are not undone, because the client can repeat them. Clients of different nodes race. With
   `XREADGROUP` each consumer group has an order of its own; all clients of `XREAD` are served at once.
 - **Several keys** are tried in the order in which they are named: as one if they are in one shard, else one after the other. Then
   `CLIENT REQUESTID` can't be used. Both keys of `BLMOVE` must be in one shard of a cluster.

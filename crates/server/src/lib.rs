@@ -33,6 +33,7 @@ mod memory;
 mod metrics;
 mod monitors;
 mod pause;
+mod pop_guard;
 mod put_back;
 mod reading;
 mod report;

@@ -36,8 +36,13 @@ fn execute(lent: &mut Lent, words: &[Bytes]) -> Option<Reply> {
     }
 }
 
-/// The command that adds again what another has taken. `None`: that has only moved it.
-fn undoing(command: &WaitingCommand, reply: &Reply) -> Option<Vec<Bytes>> {
+/// Whether [`undoing`] can reverse a command with this name.
+pub(crate) fn can_undo(name: &str) -> bool {
+    matches!(name, "blpop" | "brpop" | "blmpop" | "bzpopmin" | "bzpopmax" | "bzmpop")
+}
+
+/// Returns the command that restores the elements in `reply`, or `None` if none were removed.
+pub(crate) fn undoing(command: &WaitingCommand, reply: &Reply) -> Option<Vec<Bytes>> {
     let reply = if let Reply::Publishing(publishing) = reply { &publishing.reply } else { reply };
     let Reply::Array(parts) = reply else { return None };
     let (Reply::Bulk(key), taken) = parts.split_first()? else { return None };
@@ -50,7 +55,9 @@ fn undoing(command: &WaitingCommand, reply: &Reply) -> Option<Vec<Bytes>> {
         ("blpop", [element]) => ("LPUSH", vec![bulk(element)?]),
         ("brpop", [element]) => ("RPUSH", vec![bulk(element)?]),
         ("blmpop", [Reply::Array(elements)]) => {
-            let is_left = command.words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"LEFT"));
+            // The direction follows the keys, one of which may be named "left".
+            let keys: usize = std::str::from_utf8(command.words.get(2)?).ok()?.parse().ok()?;
+            let is_left = command.words.get(keys.checked_add(3)?)?.eq_ignore_ascii_case(b"LEFT");
             (if is_left { "LPUSH" } else { "RPUSH" }, elements.iter().map(bulk).collect::<Option<_>>()?)
         }
         ("bzpopmin" | "bzpopmax", [member, score]) => ("ZADD", vec![bulk(member)?, bulk(score)?]),
@@ -83,6 +90,7 @@ mod tests {
             ("BRPOP k 0", array(&["k", "1"]), "RPUSH k 1"),
             ("BLMPOP 0 1 k left COUNT 2", all("k", array(&["1", "2"])), "LPUSH k 2 1"),
             ("BLMPOP 0 1 k RIGHT COUNT 2", all("k", array(&["1", "2"])), "RPUSH k 2 1"),
+            ("BLMPOP 0 1 left RIGHT", all("left", array(&["1"])), "RPUSH left 1"),
             (
                 "BZPOPMIN z 0",
                 Reply::Array(vec![Reply::text("z"), Reply::text("a"), Reply::Double(0.1)]),

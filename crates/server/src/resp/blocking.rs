@@ -9,6 +9,7 @@ use super::pipeline::Pipeline;
 use super::repeats;
 use super::wire::Wire;
 use crate::counters;
+use crate::pop_guard::{self, PopGuard};
 use crate::time;
 use crate::wait_queues::{Kind, Place, Unblock};
 use crate::waiter::{Handed, Lent, WaitingCommand};
@@ -27,6 +28,13 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// Pause after a pop that was surely not executed because its shard has no leader or no capacity.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a new command ignores the end of its connection. A client such as `echo BRPOP … | nc` closes its
+/// sending side at once, but still reads the reply if there is an element.
+const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
+
+/// The kind of error with which an attempt reports that its client has gone.
+const CLIENT_GONE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
+
 /// A command that waits, with a copy of its words: the connection needs no input buffer meanwhile.
 pub(super) struct Waiting {
     command: Arc<WaitingCommand>,
@@ -40,6 +48,8 @@ pub(super) struct Attempt {
     pub(super) commit: Option<Commit>,
     begun: Instant,
     waited: Waited,
+    /// Present while the attempt may have removed elements that the client has not received.
+    guard: Option<PopGuard>,
 }
 
 /// What ends a rest of a waiting client.
@@ -67,11 +77,13 @@ pub(super) struct Tries {
     pause: Option<Duration>,
     /// Whether the client tries again without having heard of a write.
     is_late: bool,
+    /// The end of [`HALF_CLOSE_GRACE`]; `None` once every key has been tried.
+    grace_until: Option<Instant>,
 }
 
 impl From<Handed> for Attempt {
     fn from(Handed { reply, commit, begun }: Handed) -> Attempt {
-        Attempt { reply, commit, begun, waited: Waited::default() }
+        Attempt { reply, commit, begun, waited: Waited::default(), guard: None }
     }
 }
 
@@ -124,12 +136,18 @@ impl Pipeline {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
         let mut tries = self.tries();
         if self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys) {
-            let attempt = self.attempt(request, &tries, wire).await?;
+            let attempt = match self.attempt(request, &tries, wire).await {
+                Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
+                attempt => attempt?,
+            };
             let waits = attempt.is_nil()
                 || repeats::is_repeated(&attempt.reply)
                 || tries.is_apart_after(&attempt, call);
             if !waits {
                 return self.settle(request, attempt, &tries, wire).await;
+            }
+            if !tries.is_apart {
+                tries.grace_until = None;
             }
         }
         let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
@@ -154,7 +172,8 @@ impl Pipeline {
         let is_named = named.is_some();
         let shared = self.shared();
         let id = named.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
-        Tries { id, is_named, is_apart: false, is_first: true, pause: None, is_late: false }
+        let grace_until = Some(time::now() + HALF_CLOSE_GRACE);
+        Tries { id, is_named, is_apart: false, is_first: true, pause: None, is_late: false, grace_until }
     }
 
     async fn wait_for_elements(
@@ -191,8 +210,10 @@ impl Pipeline {
                     shared.tally.failed(&refusal);
                     break refusal;
                 }
-                if self.try_keys(request, &call, &place, &mut tries, wire).await? {
-                    return Ok(());
+                match self.try_keys(request, &call, &place, &mut tries, wire).await {
+                    Ok(false) => {}
+                    Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
+                    answered => return answered.map(drop),
                 }
                 if tries.may_be_left() {
                     let session = std::mem::take(&mut self.session.node);
@@ -233,7 +254,7 @@ impl Pipeline {
             None => std::future::pending().await,
         };
         let pause = tries.pause.take().unwrap_or(RETRY_EVERY);
-        tries.is_late = false;
+        (tries.is_late, tries.grace_until) = (false, None);
         tokio::select! {
             biased;
             () = wire.until_ended() => Event::Gone,
@@ -338,27 +359,57 @@ impl Pipeline {
         Ok((attempt.code() == "WRONGTYPE").then_some(attempt.reply))
     }
 
+    /// Executes the command once. Fails with [`CLIENT_GONE`] if the client has disconnected.
     async fn attempt(&mut self, request: Request<'_>, tries: &Tries, wire: &mut Wire) -> io::Result<Attempt> {
+        if tries.grace_until.is_none() && has_ended(wire).await {
+            return Err(CLIENT_GONE.into());
+        }
+        // A client that chose the request id can fetch the elements by repeating the command.
+        let own_id = tries.id.as_ref().filter(|_| !tries.is_named);
+        let (shared, consistency) = (&self.session.shared, self.session.node.consistency);
+        let guard = own_id.and_then(|id| PopGuard::new(shared, request, id, consistency));
+        let abandon_from = guard.as_ref().map(|_| tries.grace_until.unwrap_or_else(time::now));
         self.session.node.request_id.clone_from(&tries.id);
-        let attempt = self.run_one(request, wire).await;
+        let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.node.request_id = None;
-        attempt
+        let mut attempt = attempt?;
+        let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
+        match guard {
+            Some(guard) if attempt.is_nil() || is_refused => guard.disarm(),
+            guard => attempt.guard = guard,
+        }
+        Ok(attempt)
     }
 
     /// Executes one request without adding its reply to the output.
     pub(super) async fn run_one(&mut self, request: Request<'_>, wire: &mut Wire) -> io::Result<Attempt> {
+        self.run_or_abandon(request, None, wire).await
+    }
+
+    /// Like [`run_one`](Pipeline::run_one), but from `abandon_from` on it stops waiting for other nodes when
+    /// the client disconnects, and fails with [`CLIENT_GONE`].
+    async fn run_or_abandon(
+        &mut self,
+        request: Request<'_>,
+        abandon_from: Option<Instant>,
+        wire: &mut Wire,
+    ) -> io::Result<Attempt> {
         let (requests, begun, mut read_for) = ([request], time::now(), Duration::ZERO);
         let mut replies = Vec::with_capacity(1);
         loop {
             let (shared, session) = (&self.session.shared, &mut self.session.node);
             let progress = shared.node.execute(session, &requests, &mut replies);
             if progress.elsewhere && replies.is_empty() {
-                replies = shared.node.serve(session, &requests).await;
+                replies = tokio::select! {
+                    biased;
+                    () = until_gone(wire, abandon_from) => return Err(CLIENT_GONE.into()),
+                    replies = shared.node.serve(session, &requests) => replies,
+                };
             }
             if let Some(reply) = replies.pop() {
                 let mut waited = self.session.node.waited();
                 waited.disk += read_for;
-                return Ok(Attempt { reply, commit: progress.commit, begun, waited });
+                return Ok(Attempt { reply, commit: progress.commit, begun, waited, guard: None });
             }
             if let Some(prefetch) = progress.blocked {
                 let (fetched, took) = self.fetch(prefetch, wire).await?;
@@ -377,12 +428,36 @@ impl Pipeline {
         wire: &mut Wire,
     ) -> io::Result<()> {
         self.note_lost_answer();
+        // The client gets no elements with `UNKNOWN`, so dropping the guard restores any that were removed.
+        let guard = attempt.guard.filter(|_| !attempt.reply.is_error());
         self.replies.push(attempt.reply);
         self.count(&[request], attempt.begun, attempt.waited, tries.id.is_some());
         self.reserve_reply(wire).await?;
         self.append(&[request], attempt.commit);
+        if let Some(guard) = guard {
+            guard.disarm();
+        }
         self.send_if_long(wire).await
     }
+}
+
+/// Whether the client is already known to have closed its side of the connection.
+async fn has_ended(wire: &mut Wire) -> bool {
+    tokio::select! {
+        biased;
+        () = wire.until_ended() => true,
+        () = std::future::ready(()) => false,
+    }
+}
+
+/// Resolves when the client has closed its side of the connection, but not before `from`, and never without.
+async fn until_gone(wire: &mut Wire, from: Option<Instant>) {
+    match from {
+        None => return std::future::pending().await,
+        Some(from) if from > time::now() => sleep_until(from).await,
+        Some(_) => {}
+    }
+    wire.until_ended().await;
 }
 
 /// What the client of a call waits for.

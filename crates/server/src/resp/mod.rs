@@ -23,4 +23,5 @@ pub(crate) use connection::serve;
 pub(crate) use parser::integer;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use parser::{Batch, Limits, Parser, ProtocolError, Span};
+pub(crate) use repeats::is_repeated;
 pub(crate) use writer::Protocol;

@@ -11,7 +11,7 @@ const REPEATED: [&str; 7] =
     ["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "BUSY", "LOADING", "MASTERDOWN", "READONLY"];
 
 /// Whether a reply says that nothing was executed, and that the client may try again.
-pub(super) fn is_repeated(reply: &Reply) -> bool {
+pub(crate) fn is_repeated(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(error) if REPEATED.contains(&error.code()))
 }
 

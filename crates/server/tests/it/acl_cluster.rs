@@ -17,7 +17,7 @@ fn now() -> Instant {
 }
 
 /// Repeats a call until it has this reply, for `WITHIN` at most.
-fn soon(client: &mut Client, words: &str, wanted: &str) {
+pub(crate) fn soon(client: &mut Client, words: &str, wanted: &str) {
     let begun = now();
     loop {
         let reply = client.call(words);

@@ -1,5 +1,6 @@
 //! Commands that wait for elements, on three nodes, one of which stops.
 
+use crate::acl_cluster::soon;
 use crate::blocking::until_blocked;
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
@@ -75,6 +76,36 @@ fn clients_wait_at_any_node_and_lose_no_job_when_a_node_stops() {
     });
     assert_eq!(all.len(), JOBS);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), JOBS, "a job was done twice");
+}
+
+// Regression: a pop that waited for a majority was committed after its client had gone, and the job was lost.
+#[test]
+fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
+    let mut cluster = Cluster::new();
+    let mut admin = cluster.connect(0);
+    let queues: Vec<String> = (0..24).map(|number| format!("queue{number}")).collect();
+    let mut consumers: Vec<Client> = queues.iter().map(|_| cluster.connect(0)).collect();
+    for queue in &queues {
+        push(&mut admin, queue, &format!("{queue}a"));
+        push(&mut admin, queue, &format!("{queue}b"));
+    }
+    let contents: Vec<String> =
+        queues.iter().map(|queue| admin.call(&format!("LRANGE {queue} 0 -1"))).collect();
+    cluster.stop(2);
+    cluster.stop(1);
+    for (consumer, queue) in consumers.iter_mut().zip(&queues) {
+        ask(consumer, &format!("BRPOP {queue} 0"));
+    }
+    let count_consumers = |admin: &mut Client| admin.call("CLIENT LIST").matches("cmd=brpop").count();
+    while count_consumers(&mut admin) < queues.len() {}
+    // This times out after the period in which a new command is still answered on a closed connection.
+    admin.call("WAIT 3 300");
+    drop(consumers);
+    cluster.start(1);
+    while count_consumers(&mut admin) > 0 {}
+    for (queue, content) in queues.iter().zip(&contents) {
+        soon(&mut admin, &format!("LRANGE {queue} 0 -1"), content);
+    }
 }
 
 /// Does what a worker does beside its jobs until it is told to stop: a heartbeat, and some reads.

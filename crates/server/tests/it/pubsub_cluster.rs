@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Starts a node on its port, which an outgoing connection may occupy for a moment.
-    fn start(&mut self, at: usize) {
+    pub(crate) fn start(&mut self, at: usize) {
         let listener = loop {
             match PeerListener::bind(self.peers[at]) {
                 Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => std::thread::yield_now(),
