@@ -1,6 +1,6 @@
 //! Measures the namespaces that have a largest size, once a second. The tables of a full one are compacted early, so that deletes give space back.
 
-use crate::namespaces::Namespace;
+use crate::namespaces::{LocalShare, Namespace};
 use crate::node::Inner;
 use kvorum_catalog::Result;
 use kvorum_catalog::namespace::Mode;
@@ -14,7 +14,7 @@ impl Inner {
     pub(crate) fn measure_namespaces(&self) -> Result<()> {
         for namespace in self.namespaces.all() {
             if let Some(bytes_max) = namespace.settings().bytes_max
-                && namespace.measured(self.bytes_of(namespace), bytes_max, self.clock.monotonic())
+                && namespace.measure(self.share_of(namespace), bytes_max, self.clock.monotonic())
             {
                 self.flush(namespace)?;
             }
@@ -29,26 +29,23 @@ impl Inner {
         if trees.is_empty() { Ok(()) } else { Ok(self.store.flush_trees(&trees)?) }
     }
 
-    /// The size of one copy of a namespace. Where this node has only a part of it, the others are taken to be as large.
-    fn bytes_of(&self, namespace: &Namespace) -> u64 {
-        let cluster = self.cluster.get().filter(|_| self.standalone().is_none());
-        let is_whole = cluster.is_none() || namespace.id.mode() == Mode::Available;
-        let (mut bytes, mut shards) = (0, 0);
-        for (_, shard) in namespace.shards() {
-            if is_whole || shard.latch().replica.is_some() {
-                shards += 1;
-                let stats = shard.tree.get().map(Tree::stats).unwrap_or_default();
-                bytes += stats.memtable_bytes + stats.table_bytes + stats.blob_bytes;
-            }
-        }
-        let (part, whole) = match (cluster, namespace.id.mode()) {
-            (None, _) => (1, 1),
-            (Some(_), Mode::Strong) => (shards, u64::from(namespace.id.shards())),
-            (Some(cluster), Mode::Available) => {
-                let nodes = u64::from(cluster.available.nodes()).max(1);
-                (namespace.settings().replication.map_or(COPIES, u64::from).min(nodes), nodes)
-            }
+    /// Returns the part of a namespace that this node stores. The other parts are assumed to be as large.
+    fn share_of(&self, namespace: &Namespace) -> LocalShare {
+        let Some(cluster) = self.cluster.get().filter(|_| self.standalone().is_none()) else {
+            return LocalShare::default();
         };
-        u64::try_from(u128::from(bytes) * u128::from(whole) / u128::from(part.max(1))).unwrap_or(u64::MAX)
+        if namespace.id.mode() == Mode::Available {
+            let nodes = u64::from(cluster.available.nodes()).max(1);
+            let copies = namespace.settings().replication.map_or(COPIES, u64::from).min(nodes);
+            return LocalShare { absent_shards: Vec::new(), part: copies, whole: nodes };
+        }
+        let absent = namespace.shards().filter(|(_, shard)| shard.latch().replica.is_none());
+        let absent_shards: Vec<u16> = absent.map(|(id, _)| id.index).collect();
+        let whole = u64::from(namespace.id.shards());
+        match whole.saturating_sub(absent_shards.len() as u64) {
+            // The replicas of a new namespace may be created, and written to, before the next round.
+            0 => LocalShare::default(),
+            part => LocalShare { absent_shards, part, whole },
+        }
     }
 }

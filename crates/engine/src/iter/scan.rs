@@ -3,8 +3,8 @@
 use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
 use crate::error::{Error, Result};
-use crate::sst::{Access, Head, Reading};
-use crate::tree::Sources;
+use crate::sst::{Access, BlobPointer, Head, Reading};
+use crate::tree::{CountBudget, Sources};
 use crate::types::{Kind, Space, Version};
 use crate::view::{Found, FoundKind};
 use bytes::Bytes;
@@ -204,6 +204,34 @@ impl Scan {
     /// Leaves out keys whose values are stored apart from them.
     pub(crate) fn without_blobs(self) -> Scan {
         Scan { apart: Apart::LeftOut, ..self }
+    }
+
+    /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
+    pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
+        /// The approximate size of an entry's version, lengths and flags in a table.
+        const ENTRY_OVERHEAD_BYTES: u64 = 16;
+        (self.apart, self.limit) = (Apart::Empty, ScanLimit { entries: budget.entries, bytes: u64::MAX });
+        let mut sum = 0;
+        loop {
+            let next = self.found_ahead()?;
+            budget.entries = self.limit.entries;
+            let found = match next {
+                Next::Entry(found) if found.expires_at.is_some_and(|at| at <= expiry_floor) => continue,
+                Next::Entry(found) => found,
+                Next::End => return Ok(Some(sum)),
+                Next::LimitReached => return Ok(None),
+            };
+            let Some(keys_left) = budget.keys.checked_sub(1) else { return Ok(None) };
+            budget.keys = keys_left;
+            let merge = &self.parts.merge;
+            let value_bytes = match merge.head().map(|head| head.kind) {
+                Some(Kind::BlobPointer) => {
+                    BlobPointer::decode(&merge.payload()?).map_or(0, |blob| blob.value_bytes)
+                }
+                _ => found.value.len() as u64,
+            };
+            sum += self.ahead.key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES;
+        }
     }
 
     /// Lets it look at so much more.

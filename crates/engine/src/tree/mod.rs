@@ -3,6 +3,7 @@
 mod delta;
 mod ingest;
 mod landmarks;
+mod live_bytes;
 mod lookup;
 mod misses;
 mod origin;
@@ -12,6 +13,7 @@ mod state;
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
 pub(crate) use ingest::{link, new_folder};
+pub use live_bytes::CountBudget;
 pub(crate) use state::{Sources, TreeState, clear_payload};
 
 use crate::error::{Error, Result};

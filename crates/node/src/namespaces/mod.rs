@@ -5,10 +5,12 @@ mod databases;
 mod founding;
 mod space;
 mod table;
+mod usage;
 
 pub(crate) use databases::Databases;
 pub(crate) use founding::founding_rows;
 pub(crate) use table::{Namespace, Table};
+pub(crate) use usage::LocalShare;
 
 use crate::consistency::{Consistency, InForce, NODES, Quorum};
 use crate::local_store::LocalStore;

@@ -1,11 +1,16 @@
-//! How much more data a namespace takes, if it has a largest size: `max-size`. What is written counts at once, also what other nodes write and this one
-//! stores. What was deleted or compacted counts when the namespace is measured, once a second. Commands that can't need more space are always carried out.
+//! Enforces the `max-size` of a namespace.
+//!
+//! Every write is charged at once with its full size, also one that another node sends to this one. A
+//! measurement corrects the balance for overwritten and deleted data: once a second, and before a write is
+//! refused. Commands that cannot need more space are always executed.
 
+use super::usage::{LocalShare, Usage, UsageMeter};
 use super::{Namespace, Table};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::size_text;
 use kvorum_catalog::{Error, Result};
 use kvorum_model::{CommandSpec, Flags};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -15,6 +20,10 @@ const UNLIMITED: i64 = i64::MAX;
 /// How often the memtables of a full namespace are flushed at most: small tables cost compactions.
 const FLUSHED_EVERY: Duration = Duration::from_secs(3);
 
+/// A write triggers a measurement only if the previous one found at least `max-size` divided by this free.
+/// That bounds the cost of measurements per byte written, and a full namespace refuses without any.
+const REMEASURE_DIVISOR: u64 = 16;
+
 /// The space of a namespace.
 pub(super) struct Space {
     /// Bytes that it may still take; below zero it has more than it may.
@@ -23,6 +32,10 @@ pub(super) struct Space {
     is_told: AtomicBool,
     /// When its memtables were flushed for it last, on the node's monotonic clock.
     flushed_ms: AtomicU64,
+    /// Locked during a measurement.
+    meter: Mutex<UsageMeter>,
+    /// The result of the last measurement, readable while the next one runs.
+    usage: Mutex<Usage>,
 }
 
 impl Default for Space {
@@ -31,6 +44,8 @@ impl Default for Space {
             left: AtomicI64::new(UNLIMITED),
             is_told: AtomicBool::default(),
             flushed_ms: AtomicU64::default(),
+            meter: Mutex::default(),
+            usage: Mutex::default(),
         }
     }
 }
@@ -44,6 +59,18 @@ impl Space {
             None => self.left.store(bytes_max, Relaxed),
         }
     }
+}
+
+/// Describes what occupies a full namespace, and what to do about it.
+fn explain(usage: Usage, bytes_max: u64) -> String {
+    let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
+    let charged = usage.charged_bytes();
+    let measured = match usage.live_bytes {
+        Some(live) => format!("keys and values take {}", mib(live)),
+        None => format!("data takes {}, including old versions that are not compacted yet", mib(charged)),
+    };
+    let rest = if charged < bytes_max { ", and the latest writes take the rest" } else { "" };
+    format!("{measured}{rest}; delete keys, or raise the limit")
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -62,15 +89,56 @@ impl Namespace {
         if left == UNLIMITED {
             return Ok(());
         }
-        if left > 0 {
-            self.space.left.fetch_sub(signed(bytes), Relaxed);
-            return Ok(());
+        if left <= 0 {
+            let Some(bytes_max) = self.settings().bytes_max else { return Ok(()) };
+            if !self.has_space_after_measuring(bytes_max) {
+                let reason = explain(*self.space.usage.lock(), bytes_max);
+                let (name, limit) = (self.name(), size_text(bytes_max));
+                return Err(Error::NamespaceFull(format!(
+                    "the namespace {name} has reached its max-size of {limit}: {reason}"
+                )));
+            }
         }
-        let (name, bytes_max) = (self.name(), self.settings().bytes_max.unwrap_or_default());
-        let bytes_max = size_text(bytes_max);
-        Err(Error::NamespaceFull(format!(
-            "the namespace {name} has reached its max-size of {bytes_max}: delete something, or raise the limit"
-        )))
+        self.adjust_space(-signed(bytes));
+        Ok(())
+    }
+
+    /// Checks whether the writes that exhausted the balance only replaced other data.
+    ///
+    /// This blocks the writer for one bounded count. It happens only if all free space was written between
+    /// two periodic measurements, so in practice the namespace is small and its data is in memory.
+    fn has_space_after_measuring(&self, bytes_max: u64) -> bool {
+        let had_space =
+            |usage: Usage| bytes_max.saturating_sub(usage.charged_bytes()) >= bytes_max / REMEASURE_DIVISOR;
+        if !had_space(*self.space.usage.lock()) {
+            return false;
+        }
+        let mut meter = self.space.meter.lock();
+        // Another thread may have measured while this one waited for the lock.
+        let (balance, earlier) = (self.space.left.load(Relaxed), meter.last);
+        if balance > 0 || !had_space(earlier) {
+            return balance > 0;
+        }
+        let usage = meter.measure(self, bytes_max);
+        // If the trees have not changed, the charged writes are in a batch that is not applied yet.
+        !usage.is_unchanged_since(&earlier) && self.correct_balance(balance, usage, bytes_max)
+    }
+
+    /// Replaces `balance`, which was read before `usage` was measured, and keeps what was charged since.
+    /// Returns whether `usage` is below the limit.
+    fn correct_balance(&self, balance: i64, usage: Usage, bytes_max: u64) -> bool {
+        let free = signed(bytes_max) - signed(usage.charged_bytes());
+        if balance != UNLIMITED {
+            self.adjust_space(free.saturating_sub(balance));
+        }
+        *self.space.usage.lock() = usage;
+        free > 0
+    }
+
+    /// Adds `bytes` to the balance, unless the limit has been lifted.
+    fn adjust_space(&self, bytes: i64) {
+        let add = |left: i64| (left != UNLIMITED).then(|| left.saturating_add(bytes).min(UNLIMITED - 1));
+        let _ = self.space.left.fetch_update(Relaxed, Relaxed, add);
     }
 
     /// Another node has written so many bytes, and this one stores them, too.
@@ -80,11 +148,16 @@ impl Namespace {
         }
     }
 
-    /// It has so many bytes. Answers whether its memtables are to be flushed, so that deletes give space back.
-    pub(crate) fn measured(&self, bytes: u64, bytes_max: u64, now: Duration) -> bool {
-        let (space, left) = (&self.space, signed(bytes_max) - signed(bytes));
-        space.left.store(left, Relaxed);
-        let is_full = left <= 0;
+    /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
+    /// reclaim garbage.
+    pub(crate) fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration) -> bool {
+        let space = &self.space;
+        let mut meter = space.meter.lock();
+        (meter.share, meter.now) = (share, now);
+        let balance = space.left.load(Relaxed);
+        let usage = meter.measure(self, bytes_max);
+        let is_full = !self.correct_balance(balance, usage, bytes_max);
+        drop(meter);
         if space.is_told.swap(is_full, Relaxed) != is_full {
             let name = self.name();
             if is_full {
@@ -104,10 +177,11 @@ impl Namespace {
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let is_due =
             now_ms.saturating_sub(space.flushed_ms.load(Relaxed)) >= FLUSHED_EVERY.as_millis() as u64;
-        if is_full && is_due {
+        let should_flush = is_due && usage.stored_bytes >= bytes_max;
+        if should_flush {
             space.flushed_ms.store(now_ms, Relaxed);
         }
-        is_full && is_due
+        should_flush
     }
 }
 

@@ -97,8 +97,12 @@ fn consistency_says_what_is_in_force() {
     assert!(client.call("CONSISTENCY").starts_with("%2|"));
 }
 
-const FULL: &str =
-    "-OOM the namespace users has reached its max-size of 4MiB: delete something, or raise the limit|";
+/// Whether a reply refuses a write to the full namespace `users`, and names what takes the space.
+fn is_full(reply: &str) -> bool {
+    let reason = reply.strip_prefix("-OOM the namespace users has reached its max-size of 4MiB: ");
+    reason
+        .is_some_and(|reason| reason.contains(" MiB") && reason.ends_with("delete keys, or raise the limit|"))
+}
 
 /// Writes values of 256 KiB into the selected namespace until it takes no more; returns how many it has taken.
 fn fill(client: &mut Client) -> usize {
@@ -106,7 +110,7 @@ fn fill(client: &mut Client) -> usize {
     let is_taken = |key: &usize| {
         client.send(&encode(&[b"SET", key.to_string().as_bytes(), &value]));
         let reply = client.reply();
-        assert!(reply == "+OK|" || reply == FULL, "{reply}");
+        assert!(reply == "+OK|" || is_full(&reply), "{reply}");
         reply == "+OK|"
     };
     (0..100).take_while(is_taken).count()
@@ -125,18 +129,15 @@ fn a_full_namespace_takes_deletes_and_disturbs_no_other() {
     assert!(client.call("NAMESPACE LIST").contains("$8|max-size|$4|4MiB|"));
     let taken = fill(&mut client);
     assert!((12..=17).contains(&taken), "{taken} values of 256 KiB");
-    client.script(&[("RPUSH list c", FULL), ("INCR n", FULL)]);
+    for command in ["RPUSH list c", "INCR n"] {
+        let reply = client.call(command);
+        assert!(is_full(&reply) && reply.contains("keys and values take 4."), "{reply}");
+    }
     client.send(&encode(&[b"EVAL", b"return redis.call('SET', 'a', 1)", b"0"]));
     assert!(client.reply().starts_with("-OOM the namespace users"), "scripts, too");
-    client.script(&[
-        ("MULTI", "+OK|"),
-        ("DEL old", "+QUEUED|"),
-        ("SET new 1", "+QUEUED|"),
-        ("EXEC", &format!("*2|:1|{FULL}")),
-        ("LPOP list", "$1|a|"),
-        ("EXPIRE list 100", ":1|"),
-        ("STRLEN 0", ":262144|"),
-    ]);
+    client.script(&[("MULTI", "+OK|"), ("DEL old", "+QUEUED|"), ("SET new 1", "+QUEUED|")]);
+    assert!(client.call("EXEC").strip_prefix("*2|:1|").is_some_and(is_full));
+    client.script(&[("LPOP list", "$1|a|"), ("EXPIRE list 100", ":1|"), ("STRLEN 0", ":262144|")]);
     let put = |name: &str| ask(&server, &format!("PUT /v1/ns/{name}/keys/k"), "", b"v").0;
     assert_eq!((put("users"), put("0")), (507, 200));
     assert_eq!(server.connect().call("SET k v"), "+OK|");
@@ -144,7 +145,7 @@ fn a_full_namespace_takes_deletes_and_disturbs_no_other() {
     for key in 0..taken {
         assert_eq!(client.call(&format!("DEL {key}")), ":1|");
     }
-    while client.call("SET new 1") == FULL {}
+    while is_full(&client.call("SET new 1")) {}
     assert!(fill(&mut client) > 0);
     assert_eq!(client.call("NAMESPACE SET users max-size off"), "+OK|");
     assert_eq!(fill(&mut client), 100);
@@ -165,4 +166,50 @@ fn a_cluster_holds_the_limit_at_every_node() {
         assert_eq!(client.call(&format!("DEL {at}")), ":1|");
         assert_eq!(cluster.connect(at).call("SET k v"), "+OK|");
     }
+}
+
+/// Writes 64 MiB to keys that hold 4 MiB together, in a namespace that is limited to 20 MiB.
+fn overwrite_within_the_limit(client: &mut Client, value_bytes: usize) {
+    assert_eq!(client.call("NAMESPACE CREATE cache max-size 20MiB shards 4"), "+OK|");
+    while client.call("SELECT cache") != "+OK|" {}
+    let keys: Vec<String> = (0..(4 << 20) / value_bytes).map(|key| key.to_string()).collect();
+    let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect();
+    for round in 0..16 {
+        for batch in keys.chunks((256 << 10) / value_bytes) {
+            let commands = batch.iter().map(|key| encode(&[b"SET", key.as_bytes(), &value]));
+            client.send(&commands.collect::<Vec<_>>().concat());
+            for _ in batch {
+                let reply = client.reply();
+                assert!(!reply.starts_with("-OOM"), "round {round}: {reply}");
+            }
+        }
+    }
+    assert_eq!(client.call("DBSIZE"), format!(":{}|", keys.len()));
+}
+
+// Regression: old versions counted towards the limit until they were compacted.
+#[test]
+fn overwritten_values_do_not_fill_a_namespace() {
+    // Values of the second size are stored in blob files.
+    for value_bytes in [2 << 10, 64 << 10] {
+        overwrite_within_the_limit(&mut start().connect(), value_bytes);
+    }
+}
+
+#[test]
+fn history_does_not_fill_a_namespace_in_a_cluster() {
+    overwrite_within_the_limit(&mut Cluster::new().connect(0), 64 << 10);
+}
+
+#[test]
+fn values_in_blob_files_count_towards_the_limit() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("NAMESPACE CREATE users max-size 4MiB", "+OK|"), ("SELECT users", "+OK|")]);
+    fill(&mut client);
+    // `SAVE` flushes the values, and the next write succeeds once they have been measured again.
+    client.script(&[("SAVE", "+OK|"), ("DEL 0 1", ":2|")]);
+    while is_full(&client.call("SET new 1")) {}
+    let taken = fill(&mut client);
+    assert!(taken <= 4, "{taken} values of 256 KiB");
 }

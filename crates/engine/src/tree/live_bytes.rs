@@ -1,0 +1,31 @@
+//! Measures the data of a tree without the garbage that compaction has yet to remove.
+
+use super::Tree;
+use crate::error::Result;
+use crate::iter::ScanLimit;
+use crate::version::FloorKind;
+use crate::view::{Direction, View};
+
+/// The work that calls of [`Tree::live_bytes`] may still do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CountBudget {
+    /// The number of live keys.
+    pub keys: u64,
+    /// The number of entries, including tombstones and old versions.
+    pub entries: u64,
+}
+
+impl Tree {
+    /// Returns the uncompressed size in bytes of the newest version of every key. Deleted keys and entries
+    /// that expired at or before the expiry floor are left out.
+    ///
+    /// The keys and entries that are examined are subtracted from `budget`, and the result is `None` if
+    /// that does not suffice. May wait for the disk, but reads no blob files.
+    ///
+    /// # Errors
+    /// `Io` and `Damaged` of the files read.
+    pub fn live_bytes(&self, budget: &mut CountBudget) -> Result<Option<u64>> {
+        let scan = self.scan(.., &View::newest(), Direction::Forward, ScanLimit::NONE)?;
+        scan.sum_bytes(self.state.floor(FloorKind::Expiry), budget)
+    }
+}
