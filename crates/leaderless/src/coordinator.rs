@@ -115,6 +115,11 @@ impl Coordinator {
         self.over
     }
 
+    /// Whether the client's answer is decided.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.is_answered
+    }
+
     /// Takes in what happened.
     pub(crate) fn step(&mut self, input: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut steps = Vec::new();

@@ -15,7 +15,7 @@ use super::{Outcome, ReplicaRequest, ReplicaResponse, WriteReason};
 use kvorum_catalog::{Error, Result};
 use kvorum_model::slot;
 use kvorum_sync::{Lane, StoreId};
-use kvorum_transport::{Channel, own_lane};
+use kvorum_transport::{Channel, NotSent, own_lane};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -97,14 +97,38 @@ impl LeaderlessService {
             let lost = std::mem::take(&mut *self.lost_connections.0.lock());
             for store in lost {
                 for request in self.in_flight.waiting_for_peer(store) {
-                    self.handle_event(&request, CoordinatorEvent::Failed(store));
+                    self.handle_disconnected(&request, store);
                 }
             }
             for request in self.in_flight.late(Some(Instant::now())) {
                 self.handle_event(&request, CoordinatorEvent::Deadline);
             }
+            self.ask_postponed();
             // Requests of clients that went away in the middle of a batch.
             self.flush();
+        }
+    }
+
+    /// Handles a replica without a connection. It may return before the deadline, so it only counts as failed
+    /// once the client has its answer.
+    fn handle_disconnected(self: &Arc<Self>, request: &Arc<Request>, store: StoreId) {
+        if !self.in_flight.postpone(request, store) {
+            self.handle_event(request, CoordinatorEvent::Failed(store));
+        }
+    }
+
+    /// Asks the replicas again that had no connection. A write keeps its version, so it may arrive twice.
+    fn ask_postponed(self: &Arc<Self>) {
+        for (request, store) in self.in_flight.take_postponed() {
+            // After a change of the nodes, failing lets `coordinate` start again with the new placement.
+            let is_current = self.placement().fingerprint() == request.context.placement.fingerprint();
+            let failure = match request.ask.get() {
+                Some(ask) if is_current => self.ask_peer(&request, store, ask),
+                _ => Some(CoordinatorEvent::Failed(store)),
+            };
+            if let Some(failure) = failure {
+                self.handle_event(&request, failure);
+            }
         }
     }
 
@@ -223,7 +247,11 @@ impl LeaderlessService {
         if let Err(reason) = self.transport.send(to, lane, Channel::Entity, body) {
             tracing::debug!(store = to.0, %reason, "a replica can't be asked");
             for request in numbers.into_iter().filter_map(|number| self.in_flight.get(number)) {
-                self.handle_event(&request, CoordinatorEvent::Failed(to));
+                if reason == NotSent::Down {
+                    self.handle_disconnected(&request, to);
+                } else {
+                    self.handle_event(&request, CoordinatorEvent::Failed(to));
+                }
             }
         }
     }

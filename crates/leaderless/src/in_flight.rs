@@ -46,6 +46,8 @@ struct State {
     coordinator: Coordinator,
     /// Other nodes that have not answered yet.
     asked: Vec<StoreId>,
+    /// Nodes without a connection, which are asked again for as long as the client waits.
+    postponed: Vec<StoreId>,
     outcome: Option<Outcome>,
     waits: Option<(Waker, Arc<Wakeups>)>,
     timed_out: bool,
@@ -90,7 +92,8 @@ impl InFlight {
     ) -> Arc<Request> {
         let number = self.begun.fetch_add(1, Relaxed) + 1;
         let (asked, outcome, waits, timed_out) = (Vec::new(), None, None, false);
-        let state = Mutex::new(State { coordinator, asked, outcome, waits, timed_out });
+        let state =
+            Mutex::new(State { coordinator, asked, postponed: Vec::new(), outcome, waits, timed_out });
         let (ask, encoded) = (OnceLock::new(), OnceLock::new());
         let request = Arc::new(Request { number, wanted, context, until, ask, encoded, state });
         if let Some(part) = self.part(number) {
@@ -134,7 +137,13 @@ impl InFlight {
                 answered = std::mem::take(&mut state.asked);
             }
         }
-        let steps = state.coordinator.step(input);
+        let mut steps = state.coordinator.step(input);
+        if state.coordinator.is_answered() {
+            // The client no longer needs these replicas, so their hints are stored without delay.
+            for store in std::mem::take(&mut state.postponed) {
+                steps.extend(state.coordinator.step(CoordinatorEvent::Failed(store)));
+            }
+        }
         let is_over = state.coordinator.is_over();
         drop(state);
         self.release(&answered);
@@ -142,6 +151,32 @@ impl InFlight {
             self.end(request);
         }
         steps
+    }
+
+    /// Notes that `store` has no connection and must be asked again. Returns `false` if the client already
+    /// has its answer, in which case the caller reports the replica as failed.
+    pub(super) fn postpone(&self, request: &Request, store: StoreId) -> bool {
+        let mut state = request.state.lock();
+        if state.coordinator.is_answered() {
+            return false;
+        }
+        if let Some(index) = state.asked.iter().position(|asked| *asked == store) {
+            state.asked.swap_remove(index);
+            state.postponed.push(store);
+            drop(state);
+            self.release(&[store]);
+        }
+        true
+    }
+
+    /// Removes and returns the postponed replicas of all requests.
+    pub(super) fn take_postponed(&self) -> Vec<(Arc<Request>, StoreId)> {
+        let mut all = Vec::new();
+        for request in self.late(None) {
+            let stores = std::mem::take(&mut request.state.lock().postponed);
+            all.extend(stores.into_iter().map(|store| (Arc::clone(&request), store)));
+        }
+        all
     }
 
     /// Takes a request that is over out of the table.
@@ -268,7 +303,7 @@ pub(super) fn answered(from: StoreId, answer: Option<ReplicaResponse>) -> Coordi
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Operation, Placement};
+    use super::super::{Entry, Operation, Placement};
     use super::*;
 
     const NODES: [(StoreId, &str); 3] = [(StoreId(1), "one"), (StoreId(2), "two"), (StoreId(3), "three")];
@@ -306,6 +341,40 @@ mod tests {
         let (request, _) = read(&in_flight);
         let large = in_flight.ask(&request, StoreId(2), Lane::Data(1), &[0; MESSAGE_BYTES]).unwrap();
         assert_eq!(large.unwrap().numbers, [6]);
+    }
+
+    #[test]
+    fn a_postponed_replica_counts_if_it_answers_and_gets_one_hint_if_it_is_not_needed() {
+        let in_flight = InFlight::default();
+        let write = |ack| {
+            let placement = Arc::new(Placement::of(NODES));
+            let entry =
+                Entry { version: 1, value: None, expires_at: None, from: 3, shadow: false, base: None };
+            let operation = Operation::Write(entry);
+            let (coordinator, _) = Coordinator::begin("k".into(), 0, operation.clone(), ack, &placement);
+            let wanted = ClientRequest { namespace: 16, key: "k".into(), operation, ack, durability: None };
+            let context = RequestContext::for_client(16, &placement, None);
+            let request = in_flight.begin(wanted, context, coordinator, Instant::now());
+            for _ in 0..3 {
+                in_flight.take_postponed();
+                in_flight.ask(&request, StoreId(3), Lane::Data(1), b"").unwrap();
+                assert!(in_flight.postpone(&request, StoreId(3)));
+            }
+            request
+        };
+        let stored = |request: &Request, store| {
+            let response = ReplicaResponse::Stored { newer: 0, wider: 0 };
+            in_flight.step(request, CoordinatorEvent::Answered(StoreId(store), response))
+        };
+        let request = write(3);
+        assert_eq!([stored(&request, 1), stored(&request, 2)], [[], []]);
+        assert_eq!(in_flight.take_postponed().len(), 1);
+        assert_eq!(stored(&request, 3), [CoordinatorAction::Done(Outcome::Written { newer: None })]);
+        let request = write(2);
+        assert_eq!(stored(&request, 1), []);
+        let steps = stored(&request, 2);
+        assert!(matches!(steps[..], [CoordinatorAction::Done(_), CoordinatorAction::Hint(StoreId(3), _)]));
+        assert!(request.is_over() && in_flight.asked.lock().values().all(|count| *count == 0));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod acl_cluster;
 mod acl_matrix;
 mod acl_told;
 mod admin;
+mod available_cluster;
 mod blocking;
 mod blocking_cluster;
 mod client;
