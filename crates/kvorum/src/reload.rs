@@ -92,7 +92,7 @@ fn warn_about_password(node: &Node, new: &Settings) {
     if node.users().rows.contains_key(&Text::of(b"default")) {
         tracing::warn!(
             event = "password_ignored",
-            "`requirepass` has no effect, because an ACL command or a users file has changed the user `default`. To change its password, run \
+            "`requirepass` has no effect, because a command or a users file has changed the user `default`. To change its password, run \
              CONFIG SET requirepass SECRET"
         );
     } else if new.requirepass.is_none() {

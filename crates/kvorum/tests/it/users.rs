@@ -208,3 +208,15 @@ fn a_hangup_opens_the_audit_log_again() {
     assert_eq!(node.wait().0, Some(0));
     assert!(std::fs::read_to_string(&audit).unwrap().contains("config_changed"));
 }
+
+#[test]
+fn clearing_the_password_with_config_set_logs_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let (node, mut log) = Node::start_that_logs(&folder.path().join("data"), &["--requirepass", "secret"]);
+    let mut client = node.connect();
+    ok(&mut client, "AUTH secret");
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]), Reply::ok());
+    // The end of the log makes the test fail instead of hang if the warning is missing.
+    node.signal("TERM");
+    log.wait_for(&["clients need no password", "CONFIG SET"]);
+}

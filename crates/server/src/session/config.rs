@@ -14,19 +14,20 @@ impl Session {
             args.from(2).iter().any(|pattern| glob_match(pattern, entry.name.as_bytes(), Case::Ignored))
         };
         // Tools store what they read, so the password is left out.
-        let is_shown = |entry: &&Entry| entry.name != "requirepass" || self.settings.requirepass.is_none();
+        let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
+        let is_shown = |entry: &&Entry| entry.name != PASSWORD || is_open;
         let pair = |entry: &Entry| (Reply::text(entry.name), Reply::bulk((entry.get)(&self.shared)));
         Reply::Map(configuration::TABLE.iter().filter(matches).filter(is_shown).map(pair).collect())
     }
 
     /// `CONFIG SET` with settings among the names that take a while: files are read, `notify-keyspace-events` belongs to the namespace, and
-    /// `requirepass` to the user `default`, once `ACL` has changed that user. They are changed after the others.
+    /// `requirepass` to the user `default`, if [that user is stored](Session::is_password_stored). They are changed after the others.
     pub(super) async fn set_slowly(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (pairs, rest) = args.from(2).as_chunks::<2>();
         if !rest.is_empty() {
             return Err(ErrorReply::wrong_arity("config|set"));
         }
-        let is_stored = !self.shared.acl.table().follows_settings();
+        let is_stored = self.is_password_stored();
         let (events, others): (Vec<&[&[u8]; 2]>, _) = pairs.iter().partition(|[name, _]| is_events(name));
         let (passwords, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
             others.into_iter().partition(|[name, _]| is_stored && is_password(name));
@@ -80,6 +81,12 @@ impl Session {
         Ok(Reply::Ok)
     }
 
+    /// Whether `CONFIG SET requirepass` changes the stored user `default` instead of this node's settings. In
+    /// a cluster it always does, because only stored users reach the other nodes.
+    fn is_password_stored(&self) -> bool {
+        self.shared.node.is_clustered() || !self.shared.acl.table().follows_settings()
+    }
+
     /// `CONFIG SET name value …`: changes all settings or none.
     pub(super) fn config_set(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let words = args.from(2);
@@ -97,7 +104,7 @@ impl Session {
                     "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
                 )));
             };
-            if entry.name == PASSWORD && !self.shared.acl.table().follows_settings() {
+            if entry.name == PASSWORD && self.is_password_stored() {
                 return Err(failed(entry.name, "not possible inside MULTI"));
             }
             if changes.iter().any(|(other, _): &(&Entry, _)| other.name == entry.name) {
@@ -109,6 +116,7 @@ impl Session {
                 changes.push((entry, *value));
             }
         }
+        let had_password = self.shared.settings().requirepass.is_some();
         self.shared.change(|settings| {
             let mut apply_after = Vec::new();
             for (entry, value) in &changes {
@@ -122,6 +130,12 @@ impl Session {
             }
             Ok(())
         })?;
+        if had_password && self.shared.settings().requirepass.is_none() {
+            tracing::warn!(
+                event = "password_off",
+                "clients need no password: CONFIG SET has cleared `requirepass`"
+            );
+        }
         // Only the names: a value may be a password.
         for (entry, _) in &changes {
             self.shared.audit.add(self.event("config_changed").with("object", entry.name));

@@ -71,6 +71,23 @@ fn a_right_revoked_elsewhere_bites_in_the_midst_of_a_pipeline() {
     reads.until_refused();
 }
 
+// Regression: the command changed only the settings of the node that received it.
+#[test]
+fn config_set_requirepass_applies_to_all_nodes() {
+    let cluster = Cluster::new();
+    let mut admin = cluster.connect(0);
+    admin.script(&[("CONFIG SET requirepass secret", "+OK|"), ("CONFIG GET requirepass", "*0|")]);
+    for at in 0..3 {
+        soon(&mut cluster.connect(at), "AUTH secret", "+OK|");
+        assert_eq!(cluster.connect(at).call("PING"), "-NOAUTH Authentication required.|");
+    }
+    admin.send(&encode(&[b"CONFIG", b"SET", b"requirepass", b""]));
+    assert_eq!(admin.reply(), "+OK|");
+    for at in 0..3 {
+        while cluster.connect(at).call("PING") != "+PONG|" {}
+    }
+}
+
 fn clustered(server: &Running, name: &str, bootstrap: Bootstrap) -> (NodeSettings, String) {
     let listener = PeerListener::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = listener.address().to_string();
