@@ -9,16 +9,30 @@ use kvorum_node::NodeParts;
 use kvorum_node::backup::{self, Page};
 use std::path::Path;
 
+/// The flag `--partial` of `kvorum backup`.
+pub(crate) fn partial_flag() -> clap::Arg {
+    clap::Arg::new("partial").long("partial").action(clap::ArgAction::SetTrue).help(
+        "Back up the reachable data even if shards have no leader or replicas are missing, and list what is left out",
+    )
+}
+
 /// Takes a backup of the node that `settings` name, or of its cluster, into `target`.
-pub(crate) fn backup(settings: &Settings, target: &Path) -> Result<(), String> {
+pub(crate) fn backup(settings: &Settings, target: &Path, partial: bool) -> Result<(), String> {
     require_directory(target)?;
     let asked = Asked::of(settings, "a backup")?;
     let address = asked.address;
     // What can be known before is said before a node works for nothing.
     let held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
     let known = held.text();
+    if partial && !known.is_empty() {
+        return Err(format!(
+            "{} contains a backup, and a partial one could replace it with less data: choose a new directory",
+            target.display()
+        ));
+    }
+    let path = if partial { "/v1/backup?partial=true" } else { "/v1/backup" };
     let ask = if known.is_empty() { Ask::Post } else { Ask::PostText(known) };
-    let mut body = asked.ask("/v1/backup", &ask)?.into_with_config().limit(u64::MAX).reader();
+    let mut body = asked.ask(path, &ask)?.into_with_config().limit(u64::MAX).reader();
     let meter = Meter::new("backup");
     let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
     meter.end();
@@ -36,7 +50,18 @@ pub(crate) fn backup(settings: &Settings, target: &Path) -> Result<(), String> {
             "without {name}, which does not answer: what was acknowledged with a smaller ack than its namespace asks for may be missing"
         );
     }
+    report_missing(&page);
     Ok(())
+}
+
+/// Prints what a partial backup lacks.
+fn report_missing(page: &Page) {
+    if !page.missing().is_empty() {
+        tell_line!("WARNING: this backup is partial. It lacks:");
+    }
+    for data in page.missing() {
+        tell_line!("  {data}");
+    }
 }
 
 /// Refuses `-` and URLs. They are valid relative paths, but the user means a pipe or a remote store.
@@ -70,6 +95,7 @@ pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> 
     let restored = restored
         .map_err(|error| format!("cannot restore {} to {}: {error}", source.display(), data.display()))?;
     tell_line!("restored {} to {}: {}", source.display(), data.display(), about(&restored.page));
+    report_missing(&restored.page);
     if restored.is_part {
         tell_line!("it was taken of a single node of a cluster: what only other nodes kept is not in it");
     }
@@ -82,7 +108,12 @@ pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> 
 pub(crate) fn about(page: &Page) -> String {
     let (files, size, id) = (page.files.len(), show_size(page.bytes()), &page.store_id);
     match &page.parts {
-        Some(parts) => format!("{files} files, {size}, cluster {id}, of {} nodes", parts.nodes.len()),
+        Some(parts) => {
+            let nodes = parts.nodes.len();
+            let noun = if nodes == 1 { "node" } else { "nodes" };
+            let partial = if parts.missing.is_empty() { "" } else { ", partial" };
+            format!("{files} files, {size}, cluster {id}, of {nodes} {noun}{partial}")
+        }
         None => format!("{files} files, {size}, store {id}, sequence {}", page.sequence),
     }
 }

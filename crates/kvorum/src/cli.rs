@@ -21,7 +21,7 @@ pub(crate) enum Command {
     /// Show the settings in force.
     PrintConfig(Sources),
     /// Take a backup of a running node.
-    Backup { sources: Sources, target: PathBuf },
+    Backup { sources: Sources, target: PathBuf, partial: bool },
     /// Make a store of a backup.
     Restore { sources: Sources, source: PathBuf },
     /// Look for damage in a closed store or a backup.
@@ -76,9 +76,11 @@ pub(crate) fn parse() -> Command {
             }
             Command::PrintConfig(sources(matches))
         }
-        Some(("backup", matches)) => {
-            Command::Backup { sources: sources(matches), target: folder(matches, "target") }
-        }
+        Some(("backup", matches)) => Command::Backup {
+            sources: sources(matches),
+            target: folder(matches, "target"),
+            partial: matches.get_flag("partial"),
+        },
         Some(("restore", matches)) => {
             Command::Restore { sources: sources(matches), source: folder(matches, "source") }
         }
@@ -139,6 +141,7 @@ pub(crate) fn program() -> clap::Command {
             "TARGET",
             "Folder of the backup: a new one, or that of an earlier backup, which is brought up to date",
         ))
+        .arg(crate::backup::partial_flag())
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let restore = clap::Command::new("restore")

@@ -46,8 +46,8 @@ fn main() -> ExitCode {
     }
     let outcome = match command {
         cli::Command::Serve(sources) => load(&sources).and_then(|settings| serve::serve(&settings, sources)),
-        cli::Command::Backup { sources, target } => {
-            load(&sources).and_then(|settings| backup::backup(&settings, &target))
+        cli::Command::Backup { sources, target, partial } => {
+            load(&sources).and_then(|settings| backup::backup(&settings, &target, partial))
         }
         cli::Command::Restore { sources, source } => {
             load(&sources).and_then(|settings| backup::restore(&settings, &source))

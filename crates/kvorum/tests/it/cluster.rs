@@ -230,6 +230,53 @@ fn a_backup_of_a_cluster_is_whole_whichever_node_is_asked() {
     }
 }
 
+// Regression: one shard without a leader prevented any backup of the data that was still reachable.
+#[test]
+fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    let mut client = nodes[0].connect();
+    assert_eq!(patiently(&mut client, &["NAMESPACE", "CREATE", "single", "REPLICATION", "1"]), Reply::ok());
+    assert_eq!(client.call(&["SELECT", "single"]), Reply::ok());
+    for key in 0..60 {
+        assert_eq!(patiently(&mut client, &["SET", &format!("key:{key}"), "v"]), Reply::ok());
+    }
+    while nodes[0].http("PUT /v0/entity?id=x&ack=3&from=3", b"v").status != 201 {}
+    nodes.drain(1..).for_each(Node::kill);
+    let (target, data) = (cluster.dir.path().join("backup"), cluster.dir.path().join("restored"));
+    let taken = succeeded(&backup(&nodes[0], &target, &["--partial"]));
+    assert!(taken.contains("of 1 node, partial"), "{taken}");
+    assert!(!backup(&nodes[0], &target, &["--partial"]).status.success(), "it replaced a backup");
+    for text in [taken, succeeded(&restore(&target, &data))] {
+        for missing in
+            ["namespace 0 (no leader)", "namespace single (no leader)", "namespace entity may have"]
+        {
+            assert!(text.contains(missing), "{text}");
+        }
+    }
+    let restored = Node::start(&data, &[]);
+    assert_eq!(restored.http("GET /v0/entity?id=x", b"").text(), "v");
+    let mut client = restored.connect();
+    assert_eq!(client.call(&["SELECT", "single"]), Reply::ok());
+    let keys = client.call(&["DBSIZE"]);
+    assert!(matches!(keys, Reply::Integer(1..60)), "{keys:?}");
+    for key in 0..60 {
+        assert_eq!(client.call(&["SET", &format!("key:{key}"), "new"]), Reply::ok());
+    }
+}
+
+#[test]
+fn a_partial_backup_without_any_shard_restores() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    assert_eq!(patiently(&mut nodes[0].connect(), &["SET", "k", "v"]), Reply::ok());
+    nodes.drain(1..).for_each(Node::kill);
+    let (target, data) = (cluster.dir.path().join("backup"), cluster.dir.path().join("restored"));
+    succeeded(&backup(&nodes[0], &target, &["--partial"]));
+    succeeded(&restore(&target, &data));
+    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
+}
+
 /// Waits until a node sees all shards led, with three nodes for members and none on its way to be one. A store that has left is no node.
 fn wait_whole(node: &Node) {
     let is_whole = |nodes: &[serde_json::Value], shard: &serde_json::Value| {

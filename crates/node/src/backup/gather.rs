@@ -46,6 +46,9 @@ const READ_WITHIN: Duration = Duration::from_secs(30);
 /// How often nodes whose files are not read yet are informed that the backup continues.
 const STAY_EVERY: Duration = Duration::from_secs(20);
 
+/// The number of shards in one description of missing data, which must fit into a line of the page.
+const SHARDS_PER_LINE: usize = 64;
+
 /// What a node says that has no part in backups of clusters.
 const EARLIER: &str = "this node answers no such calls";
 
@@ -83,11 +86,19 @@ enum Heard {
 }
 
 /// Takes the backup of a cluster; `None` while another one is being sent. Blocks.
-pub(super) fn gather(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<(Page, Gathered)>> {
-    wait(gather_patiently(node, cluster))?
+pub(super) fn gather(
+    node: &Node,
+    cluster: &Arc<Cluster>,
+    allow_partial: bool,
+) -> Result<Option<(Page, Gathered)>> {
+    wait(gather_patiently(node, cluster, allow_partial))?
 }
 
-async fn gather_patiently(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<(Page, Gathered)>> {
+async fn gather_patiently(
+    node: &Node,
+    cluster: &Arc<Cluster>,
+    allow_partial: bool,
+) -> Result<Option<(Page, Gathered)>> {
     let (begun, tried_for) = (Instant::now(), Duration::from_millis(node.inner.settings.backup_retry_ms));
     loop {
         let backup = node.inner.fs.random();
@@ -101,12 +112,14 @@ async fn gather_patiently(node: &Node, cluster: &Arc<Cluster>) -> Result<Option<
             givers: Vec::new(),
             told: Instant::now(),
         };
-        match gathered.fill().await {
+        // A shard that is only electing a leader should not be left out, so the first attempts need all data.
+        let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
+        match gathered.fill(is_partial).await {
             Ok(done) => return Ok(Some(done)),
             Err(Setback::InFlight) if begun.elapsed() >= GIVES_WAY_FOR => return Ok(None),
             Err(Setback::InFlight) => {}
             Err(Setback::Refused(error)) => return Err(error),
-            Err(Setback::Passing(why)) if begun.elapsed() >= tried_for => {
+            Err(Setback::Passing(why)) if begun.elapsed() >= tried_for && is_partial == allow_partial => {
                 return Err(Error::NotNow(format!("a backup would not be whole: {why}")));
             }
             Err(Setback::Passing(why)) => tracing::debug!("the backup is tried again: {why}"),
@@ -123,26 +136,33 @@ fn wait<T>(future: impl Future<Output = T>) -> Result<T> {
 }
 
 impl Gathered {
-    async fn fill(mut self) -> Tried<(Page, Gathered)> {
+    async fn fill(mut self, is_partial: bool) -> Tried<(Page, Gathered)> {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
         let marked = self.mark().await?;
         // Of now: what was acknowledged before the shards paused was in a namespace that one of the nodes knew.
         let map = self.cluster.control.map();
         let mut by_store: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
+        let mut without_leader: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
         for shard in map.shards.keys().chain(marked.keys()).collect::<BTreeSet<_>>() {
-            let Some((_, store)) = marked.get(shard).copied().flatten() else {
-                let name = map.namespaces.get(&shard.namespace).map_or("?", |row| &row.name);
-                return Err(Setback::Passing(format!(
-                    "shard {} of namespace {name} has no leader",
-                    shard.index
-                )));
-            };
-            by_store.entry(store).or_default().push(*shard);
+            match marked.get(shard).copied().flatten() {
+                Some((_, store)) => by_store.entry(store).or_default().push(*shard),
+                None if is_partial => without_leader.entry(shard.namespace).or_default().push(shard.index),
+                None => {
+                    let (index, name) = (shard.index, namespace_name(&map, shard.namespace));
+                    return Err(Setback::Passing(format!("shard {index} of namespace {name} has no leader")));
+                }
+            }
         }
+        let mut missing = describe_shards(&map, &without_leader);
         let taken = self.take(&map, &by_store, &namespaces).await?;
-        self.check_available(&map, &namespaces, &taken)?;
-        let page = self.merge(&map, taken, absent).await?;
+        for namespace in namespaces {
+            match self.check_available(&map, namespace, &taken) {
+                Err(Setback::Passing(reason)) if is_partial => missing.push(reason),
+                checked => checked?,
+            }
+        }
+        let page = self.merge(&map, taken, absent, missing).await?;
         Ok((page, self))
     }
 
@@ -216,36 +236,39 @@ impl Gathered {
 
     /// Whatever was acknowledged with the namespace's own `ack` is on one of the nodes that gave
     /// something: as for reads of all keys.
-    fn check_available(&self, map: &Map, namespaces: &[u16], taken: &[(StoreId, Taken)]) -> Tried<()> {
-        let order = self.cluster.available.placement();
-        for namespace in namespaces {
-            let copies = copies(&self.node, &self.cluster.available, *namespace, Quorum::default());
-            let (ack, from) = copies.map_err(|error| Setback::Passing(error.to_string()))?;
-            let is_whole = |store: &StoreId| {
-                taken.iter().any(|(other, taken)| other == store && taken.whole.contains(namespace))
-            };
-            let lacking: Vec<String> =
-                order.stores().filter(|store| !is_whole(store)).map(|store| name(map, store)).collect();
-            if lacking.len() > usize::from(from.saturating_sub(ack)) {
-                let namespace = map.namespaces.get(namespace).map_or("?", |row| &row.name);
-                return Err(Setback::Passing(format!(
-                    "namespace {namespace} may have entries on {} alone, which can't be reached or are being filled",
-                    lacking.join(", ")
-                )));
-            }
+    fn check_available(&self, map: &Map, namespace: u16, taken: &[(StoreId, Taken)]) -> Tried<()> {
+        let (order, title) = (self.cluster.available.placement(), namespace_name(map, namespace));
+        let copies = copies(&self.node, &self.cluster.available, namespace, Quorum::default());
+        let (ack, from) = copies.map_err(|error| Setback::Passing(format!("namespace {title}: {error}")))?;
+        let is_whole = |store: &StoreId| {
+            taken.iter().any(|(other, taken)| other == store && taken.whole.contains(&namespace))
+        };
+        let lacking: Vec<String> =
+            order.stores().filter(|store| !is_whole(store)).map(|store| name(map, store)).collect();
+        if lacking.len() > usize::from(from.saturating_sub(ack)) {
+            return Err(Setback::Passing(format!(
+                "namespace {title} may have entries on {} alone, which can't be reached or are being filled",
+                lacking.join(", ")
+            )));
         }
         Ok(())
     }
 
     /// One page of all nodes' pages.
-    async fn merge(&mut self, map: &Map, taken: Vec<(StoreId, Taken)>, absent: Vec<String>) -> Tried<Page> {
+    async fn merge(
+        &mut self,
+        map: &Map,
+        taken: Vec<(StoreId, Taken)>,
+        absent: Vec<String>,
+        missing: Vec<String>,
+    ) -> Tried<Page> {
         let kept = map.namespaces.iter().filter(|(_, row)| !row.dropped);
         let namespaces = kept.map(|(id, row)| (*id, Row::kept(row.name.clone(), row.settings.clone())));
         let libraries = &map.functions;
         let functions = if libraries.is_untouched() { Vec::new() } else { libraries.encode() };
         let users = if map.users.is_untouched() { Vec::new() } else { map.users.encode() };
         let mut parts =
-            Parts { namespaces: namespaces.collect(), functions, users, nodes: Vec::new(), absent };
+            Parts { namespaces: namespaces.collect(), functions, users, nodes: Vec::new(), absent, missing };
         let (mut files, mut epoch) = (Vec::new(), self.node.inner.epoch);
         for (number, (store, taken)) in taken.into_iter().enumerate() {
             let page = self.page_of(map, store, taken.page_bytes).await?;
@@ -391,4 +414,21 @@ fn silent(name: &str) -> Setback {
 
 fn name(map: &Map, store: StoreId) -> String {
     map.nodes.get(&store).map_or_else(|| format!("{:016x}", store.0), |row| row.info.name.clone())
+}
+
+fn namespace_name(map: &Map, namespace: u16) -> &str {
+    map.namespaces.get(&namespace).map_or("?", |row| &row.name)
+}
+
+/// Describes the shards that a partial backup leaves out, given their indexes by namespace.
+fn describe_shards(map: &Map, without_leader: &BTreeMap<u16, Vec<u16>>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (namespace, indexes) in without_leader {
+        for indexes in indexes.chunks(SHARDS_PER_LINE) {
+            let noun = if indexes.len() == 1 { "shard" } else { "shards" };
+            let list = indexes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+            lines.push(format!("{noun} {list} of namespace {} (no leader)", namespace_name(map, *namespace)));
+        }
+    }
+    lines
 }

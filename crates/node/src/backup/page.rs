@@ -75,6 +75,11 @@ impl Page {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
+    /// Returns descriptions of the data that a partial backup lacks, or nothing for a complete backup.
+    pub fn missing(&self) -> &[String] {
+        self.parts.as_ref().map_or(&[], |parts| &parts.missing)
+    }
+
     /// Bytes of the files that a stream brings.
     pub fn sent_bytes(&self) -> u64 {
         self.files.iter().filter(|file| !file.held).map(|file| file.bytes).sum()
@@ -284,6 +289,7 @@ mod tests {
                 NodePart { name: "n2".to_owned(), trees: Vec::new() },
             ],
             absent: vec!["n3".to_owned()],
+            missing: vec!["shard 3 of namespace 0 (no leader)".to_owned()],
         };
         let mut whole = Page { parts: Some(parts), ..page() };
         whole.files[0].name = "0/CURRENT".to_owned();

@@ -7,6 +7,7 @@
 //! node n1                                       a node, numbered from 0 in this order; its files are below `files/<number>/`
 //! tree 0 3 1099511627999 n0/s3                  of that node: namespace, place of the shard, version up to which it counts, name
 //! absent n4                                     a node that was not needed and did not answer
+//! absent data: shard 3 of namespace 0 …         data that a partial backup lacks
 //! ```
 
 use super::page::{number, wrong};
@@ -18,6 +19,10 @@ use std::io;
 
 /// Bytes of libraries and users in one line: as text they are twice as long.
 const LINE_BYTES: usize = 1024;
+
+/// Marks an `absent` line that describes missing data. Earlier releases reject a page with a new kind of
+/// line, but can restore one with these.
+const MISSING_DATA: &str = "data: ";
 
 /// What nodes of a cluster gave to a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +37,8 @@ pub struct Parts {
     pub nodes: Vec<NodePart>,
     /// Names of nodes that did not answer, and without which nothing is missing.
     pub absent: Vec<String>,
+    /// Descriptions of the data that a partial backup lacks. Empty if the backup is complete.
+    pub missing: Vec<String>,
 }
 
 /// What a node gave.
@@ -69,6 +76,9 @@ impl Parts {
             }
         }
         self.absent.iter().for_each(|name| text.push_str(&format!("absent {}\n", in_a_line(name))));
+        for data in &self.missing {
+            text.push_str(&format!("absent {MISSING_DATA}{}\n", in_a_line(data)));
+        }
     }
 
     /// Takes in a line; fails if it is none of these.
@@ -93,7 +103,10 @@ impl Parts {
                 let node = self.nodes.last_mut().ok_or_else(unknown)?;
                 node.trees.push(TreePart { shard, upto, tree });
             }
-            "absent" => self.absent.push(rest.to_owned()),
+            "absent" => match rest.strip_prefix(MISSING_DATA) {
+                Some(data) => self.missing.push(data.to_owned()),
+                None => self.absent.push(rest.to_owned()),
+            },
             _ => return Err(unknown()),
         }
         Ok(())

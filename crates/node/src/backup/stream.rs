@@ -44,6 +44,16 @@ impl Node {
 
     /// As [`Node::backup`], for a receiver that has the files with these hashes: their bytes are left out.
     pub fn backup_without(&self, held: &HashSet<u128>) -> Result<Option<Backup>> {
+        self.take_backup(held, false)
+    }
+
+    /// Like [`Node::backup_without`], but leaves out shards that have no leader, and accepts an available
+    /// namespace with too few replicas. [`Page::missing`] describes what the backup lacks.
+    pub fn partial_backup_without(&self, held: &HashSet<u128>) -> Result<Option<Backup>> {
+        self.take_backup(held, true)
+    }
+
+    fn take_backup(&self, held: &HashSet<u128>, allow_partial: bool) -> Result<Option<Backup>> {
         let inner = &self.inner;
         let cluster = inner.cluster.get();
         let (mut page, source) = match cluster.map(|cluster| (cluster, cluster.standalone.replication_mode()))
@@ -52,7 +62,7 @@ impl Node {
                 return Err(Error::NotNow("this node does not know its cluster yet".into()));
             }
             Some((cluster, ReplicationMode::Replicated)) => {
-                let Some((page, gathered)) = gather(self, cluster)? else { return Ok(None) };
+                let Some((page, gathered)) = gather(self, cluster, allow_partial)? else { return Ok(None) };
                 (page, Source::Cluster(gathered))
             }
             Some((_, ReplicationMode::Standalone)) | None => {
@@ -80,7 +90,8 @@ impl Backup {
         let Some(piece) = self.read()? else { return Ok(None) };
         self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
         // A caller that knows the length does not ask again after the last piece.
-        if self.left_bytes == 0 {
+        // A partial backup must not silence the alert about the age of the last backup.
+        if self.left_bytes == 0 && self.page.missing().is_empty() {
             self.saves.sent(self.page.taken_ms);
         }
         Ok(Some(piece))

@@ -8,6 +8,7 @@
 
 use super::answer::Answer;
 use super::body::Body;
+use super::query::Query;
 use super::upload::{Upload, collect_long};
 use crate::shared::Shared;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -15,11 +16,18 @@ use hyper::{Response, StatusCode};
 use kvorum_node::backup::Held;
 
 /// Creates a backup and sends it.
-pub(super) async fn take(shared: &Shared, body: Upload) -> Result<Response<Body>, Answer> {
+pub(super) async fn take(shared: &Shared, query: &Query, body: Upload) -> Result<Response<Body>, Answer> {
+    let allow_partial = match query.get("partial") {
+        None | Some(b"false") => false,
+        Some(b"true") => true,
+        Some(_) => return Err(Answer::text(StatusCode::BAD_REQUEST, "partial must be true or false")),
+    };
     let held = collect_long(shared, body).await?;
     let held = Held::parse(&String::from_utf8_lossy(&held)).map_err(|error| Answer::of(&error))?;
     let node = shared.node.clone();
-    let taken = tokio::task::spawn_blocking(move || node.backup_without(&held)).await.map_err(|error| {
+    let take =
+        move || if allow_partial { node.partial_backup_without(&held) } else { node.backup_without(&held) };
+    let taken = tokio::task::spawn_blocking(take).await.map_err(|error| {
         Answer::text(StatusCode::INTERNAL_SERVER_ERROR, format!("the backup was not taken: {error}"))
     })?;
     let Some(backup) = taken.map_err(|error| Answer::of(&error))? else {

@@ -84,7 +84,7 @@ static ROUTES: &[Route] = &[
     route("/v1/cluster/nodes/{name}/drain", &["POST", "DELETE"], &[], To::Drain),
     route("/v1/cluster/nodes/{name}/may-stop", &["GET"], &[], To::MayStop),
     route("/v1/cluster/recover", &["GET", "POST"], &["lost"], To::Recover),
-    route("/v1/backup", &["POST"], &[], To::Backup),
+    route("/v1/backup", &["POST"], &["partial"], To::Backup),
     route("/v1/openapi.json", &["GET"], &[], To::Document),
     for_probes("/healthz", To::Health),
     for_probes("/readyz", To::Health),
@@ -150,7 +150,7 @@ pub(super) async fn answer(
         To::Recover => cluster::recover(&caller, &query, &head.method).await,
         To::Backup => {
             caller.tell("backup", "command", b"save");
-            backup::take(shared, body).await
+            backup::take(shared, &query, body).await
         }
         To::Document => {
             let mut response = Response::new(Body::full(OPENAPI));
