@@ -6,7 +6,7 @@ use crate::prefetch::{Fetched, Prefetch, Work};
 use crate::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
 use kvorum_leaderless::{Host, NamespaceState};
 use std::sync::Arc;

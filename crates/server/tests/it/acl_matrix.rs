@@ -193,7 +193,7 @@ fn no_door_is_open_for_what_a_user_may_not_do() {
 }
 
 /// Routes that concern no keys, or tell only of those that the user may know.
-const WITHOUT_KEYS: [&str; 21] = [
+const WITHOUT_KEYS: [&str; 23] = [
     "/healthz",
     "/metrics",
     "/readyz",
@@ -203,6 +203,8 @@ const WITHOUT_KEYS: [&str; 21] = [
     "/v1/cluster/nodes/{name}",
     "/v1/cluster/nodes/{name}/drain",
     "/v1/cluster/nodes/{name}/force",
+    "/v1/cluster/nodes/{name}/may-stop",
+    "/v1/cluster/recover",
     "/v1/cluster/verify",
     "/v1/commands",
     "/v1/hotkeys",
