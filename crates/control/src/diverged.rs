@@ -51,10 +51,12 @@ impl Inner {
                 .prev_log_id
                 .iter()
                 .chain(request.entries.iter().map(|entry| &entry.log_id))
-                .any(|id| self.log.contradicts_committed(&request.vote, id)),
-            Call::Snapshot(piece) => {
-                piece.meta.last_log_id.iter().any(|id| self.log.contradicts_committed(&piece.vote, id))
-            }
+                .any(|id| self.log.contradicts_committed(&request.vote, request.leader_commit, id)),
+            Call::Snapshot(piece) => piece
+                .meta
+                .last_log_id
+                .iter()
+                .any(|id| self.log.contradicts_committed(&piece.vote, Some(*id), id)),
             Call::LastEntry | Call::TakeOver { .. } => return Ok(()),
             _ => false,
         };

@@ -66,17 +66,23 @@ impl LogStore {
         log.entries.last_key_value().map(|(_, entry)| entry.log_id).or(log.purged)
     }
 
-    /// Whether the leader of `vote`, whose log contains `id`, lacks an entry that is committed here.
-    pub(crate) fn contradicts_committed(&self, vote: &Vote, id: &LogId) -> bool {
+    /// Whether a leader whose log contains `id` lacks an entry that is committed here. `committed_there`
+    /// is the last entry that it knows to be committed.
+    pub(crate) fn contradicts_committed(
+        &self,
+        vote: &Vote,
+        committed_there: Option<LogId>,
+        id: &LogId,
+    ) -> bool {
         let log = self.log.lock();
         let at = |index| log.entries.get(&index).map(|entry| entry.log_id);
-        // A deposed leader may well have other entries. Its calls are refused for their vote.
-        let is_current = log.vote.is_none_or(|own| *vote >= own);
+        let covers =
+            |committed: Option<LogId>| committed.is_some_and(|committed| id.index <= committed.index);
+        // The uncommitted entries of a deposed leader may well differ. Its calls are refused for their vote.
+        let counts = log.vote.is_none_or(|own| *vote >= own) || covers(committed_there);
         // Entries that a snapshot is replacing need not be committed ones.
         let committed = log.committed.filter(|committed| at(committed.index) == Some(*committed));
-        is_current
-            && committed.is_some_and(|committed| id.index <= committed.index)
-            && at(id.index).is_some_and(|own| own != *id)
+        counts && covers(committed) && at(id.index).is_some_and(|own| own != *id)
     }
 
     /// Whether the log was ever begun, here or by another node.

@@ -61,14 +61,14 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     listed.map(|(state, nodes)| format!("{state}: {nodes}")).collect()
 }
 
-/// The number of shards for which a node is receiving a replica, or is about to. Shards that have
-/// lost their majority are not counted, because waiting would not complete them.
+/// The number of shards for which a node is receiving a replica, or is about to. Shards whose
+/// majority has been removed are not counted, because waiting would not complete them.
 pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize {
     let can_take = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
     let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
     let is_missing = |(shard, row): &(&ShardId, &ShardRow)| {
         let members = row.members().as_slice().iter().copied();
-        if !row.members().is_majority(members.clone().filter(|member| view.is_alive(*member))) {
+        if !row.members().is_majority(members.clone().filter(stays)) {
             return false;
         }
         if row.members().contains(store) {
@@ -81,14 +81,15 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
 
 /// Whether a node holds current replicas of all its shards, and has taken the vote of a node that it replaces.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
-    let has_stale_voter = map.voters.iter().any(|voter| map.state(*voter) == NodeState::Left);
+    let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
+    let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
     // Only a leader knows how far behind a replica is, so each must have had the chance to report.
     let managers = map.shards.values().filter_map(ShardRow::manager);
     let is_awaited = |manager: StoreId| {
         !view.is_alive(manager) && !view.is_dead(manager) && map.state(manager) != NodeState::Left
     };
     map.nodes.contains_key(&store)
-        && !(has_stale_voter && has_majority(map, view))
+        && !awaits_vote
         && !managers.into_iter().any(|(_, manager)| is_awaited(manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0

@@ -143,13 +143,16 @@ async fn a_gap_in_the_log_is_an_error_that_names_the_entry() {
 
 /// A leader that was killed resumes with its uncommitted entries, and a healthy node took them for a rollback.
 #[tokio::test]
-async fn only_a_current_leader_can_contradict_committed_entries() {
+async fn the_uncommitted_entries_of_a_deposed_leader_contradict_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (_store, _, mut log, _, _) = open(dir.path());
     log.save_vote(&Vote::new_committed(2, 0)).await.unwrap();
     log.blocking_append((0..5).map(|index| blank_ent::<Types>(2, 0, index))).await.unwrap();
     log.save_committed(Some(log_id(2, 0, 3))).await.unwrap();
-    assert!(!log.contradicts_committed(&Vote::new_committed(1, 7), &log_id(1, 7, 3)));
-    assert!(log.contradicts_committed(&Vote::new_committed(3, 7), &log_id(3, 7, 3)));
-    assert!(!log.contradicts_committed(&Vote::new_committed(3, 7), &log_id(3, 7, 4)));
+    let contradicts = |term, committed, index| {
+        let (vote, id) = (Vote::new_committed(term, 7), |index| log_id(term, 7, index));
+        log.contradicts_committed(&vote, Some(id(committed)), &id(index))
+    };
+    assert!(!contradicts(1, 2, 3) && contradicts(1, 3, 3));
+    assert!(contradicts(3, 2, 3) && !contradicts(3, 2, 4));
 }

@@ -219,6 +219,10 @@ fn a_node_may_stop_only_while_the_others_are_a_current_majority() {
     case.map.voters = [A, C, new].into();
     assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 4);
     assert!(!may_stop(&case, A));
+    // A node that missed some heartbeats took its shards for lost, and became ready without them.
+    case.kill(C);
+    assert!(!safety::has_caught_up(&case.map, &case.view, new));
+    case.hear_all();
     run(&mut case, 30);
     assert!(may_stop(&case, A) && safety::has_caught_up(&case.map, &case.view, new));
 }

@@ -1,6 +1,7 @@
 //! `kvorum playground`: a cluster in one process, seen through all of its doors.
 
 use crate::process::{Client, Reply, http};
+use crate::repair::until;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -137,7 +138,10 @@ fn a_node_is_drained_and_removed_by_any_other() {
         "{said} {complaint}"
     );
     assert!(said.ends_with("n2 was removed: its data folder is of no use any more\n"), "{said}");
-    assert_eq!(ground.json(0, "/v1/cluster")["nodes"].as_array().map(Vec::len), Some(2));
+    // The command has asked n2, which may have applied its removal before n1.
+    until("n1 has the new map", || {
+        ground.json(0, "/v1/cluster")["nodes"].as_array().map(Vec::len) == Some(2)
+    });
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// Checks a condition ten times a second. The limit only ends a hang.
-fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let (_never, pause) = mpsc::channel::<()>();
     let mut checks = (0..1800).map(|_| condition() || pause.recv_timeout(Duration::from_millis(100)).is_ok());
     assert!(checks.any(|holds| holds), "not within three minutes: {what}");
@@ -308,7 +308,7 @@ fn zones_are_shown_and_too_few_are_a_problem() {
 
 /// The others may have deleted the user, and an isolated node went on serving it for ever.
 #[test]
-fn a_node_without_a_majority_refuses_users_until_it_reaches_majority_again() {
+fn a_node_without_a_majority_refuses_users_until_it_has_one_again() {
     let (cluster, mut nodes, _) = filled();
     let mut client = nodes[0].connect();
     assert_eq!(
