@@ -125,6 +125,17 @@ fn a_purged_tombstone_does_not_bring_back_the_value() {
     assert_eq!(replica.entry(&key).unwrap(), None);
 }
 
+/// Only values were moved back, so a deletion kept its future version and won over all later writes.
+#[test]
+fn a_deletion_by_a_clock_that_was_ahead_is_moved_back() {
+    let (replica, key) = (replica(ONE), key_of(ONE));
+    write(&replica, &key, &entry(1_005, None, 1));
+    replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap();
+    assert_eq!(replica.entry(&key).unwrap(), Some(entry(5, None, 1)));
+    write(&replica, &key, &entry(6, Some("later"), 1));
+    assert_eq!(replica.entry(&key).unwrap(), Some(entry(6, Some("later"), 1)));
+}
+
 #[test]
 fn clocks_too_far_ahead_are_refused() {
     let (replica, key) = (replica(ONE), key_of(ONE));

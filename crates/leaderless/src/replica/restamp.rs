@@ -45,7 +45,8 @@ impl LeaderlessReplica {
             let mut from = Bound::Included(user_key(b""));
             loop {
                 let bounds = (from.as_ref().map(Vec::as_slice), Bound::Excluded(USER_KEYS_END));
-                let range = tree.range(bounds, &View::newest(), Direction::Forward)?.keys_only();
+                let range =
+                    tree.range(bounds, &View::newest(), Direction::Forward)?.with_tombstones().keys_only();
                 let mut wrong = Vec::new();
                 for entry in range {
                     let (key, found) = entry?;
