@@ -133,7 +133,9 @@ impl Link {
         let frame = Frame { kind, channel: Channel::Control, call: 0, body };
         // One of a kind says all: an identity's place is taken by the newer one.
         if let Some(waits) = state.queue.iter_mut().find(|waits| waits.kind == kind) {
-            *waits = frame;
+            let added = frame.bytes();
+            let removed = std::mem::replace(waits, frame).bytes();
+            state.bytes = state.bytes + added - removed;
         } else if state.end.is_none() {
             state.bytes += frame.bytes();
             state.queue.push_back(frame);

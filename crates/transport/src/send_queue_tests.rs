@@ -134,3 +134,12 @@ fn one_write_carries_many_frames_but_not_all() {
     }
     assert_eq!((take(&link).len(), take(&link).len(), take(&link).len()), (2, 2, 0));
 }
+
+/// The replaced frame's length stayed in the count, which underflowed once the longer one was written.
+#[test]
+fn replacing_a_queued_identity_keeps_the_count_of_bytes() {
+    let link = link(2);
+    link.send_own(Kind::Identity, Bytes::new());
+    link.send_own(Kind::Identity, body());
+    assert_eq!((take(&link).len(), link.state.lock().bytes), (1, FRAME));
+}
