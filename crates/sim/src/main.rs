@@ -194,7 +194,8 @@ fn explain(seed: u64, arguments: &Arguments) {
     println!("left of the plan: {:?}", Plan { faults: Vec::new(), deeds: Vec::new(), ..small });
     println!("shrunk from {}", summary(seed, &outcome));
     let whole = if arguments.cluster { "--cluster " } else { "" };
-    println!("replay: cargo run --profile sim -p kvorum-sim -- {whole}--seed {seed}");
+    let queues = if arguments.queues { "--queues " } else { "" };
+    println!("replay: cargo run --profile sim -p kvorum-sim -- {whole}{queues}--seed {seed}");
 }
 
 #[expect(
