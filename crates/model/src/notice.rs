@@ -358,7 +358,7 @@ fn event(spec: &'static CommandSpec, args: Args<'_>, effect: &Effect<'_>) -> (Ev
         "blpop" => ((EventClasses::LIST, "lpop"), true),
         "bzpopmin" => ((EventClasses::SORTED_SET, "zpopmin"), true),
         "zincrby" => ((EventClasses::SORTED_SET, "zincr"), false),
-        "zadd" if args.from(2).iter().take(5).any(|word| word.eq_ignore_ascii_case(b"INCR")) => {
+        "zadd" if crate::command::sorted_set::add::increments(args) => {
             ((EventClasses::SORTED_SET, "zincr"), false)
         }
         "geoadd" => ((EventClasses::SORTED_SET, "zadd"), false),

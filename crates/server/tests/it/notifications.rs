@@ -80,6 +80,8 @@ const EVENTS: &str = "
     ZADD z 1 a 2 b 3 c => new=z zadd=z
     ZADD z INCR 1 a => zincr=z
     ZINCRBY z 1 a => zincr=z
+    ZADD z 1 incr => zadd=z
+    ZREM z incr => zrem=z
     ZREM z a => zrem=z
     ZREMRANGEBYSCORE z 2 2 => zremrangebyscore=z
     ZADD z 1 a 2 b 3 c => zadd=z

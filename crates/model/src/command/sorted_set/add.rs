@@ -82,6 +82,11 @@ impl AddOptions {
         true
     }
 
+    /// Parses the options that follow the key, and returns their number.
+    fn take_all(&mut self, args: Args<'_>) -> usize {
+        args.from(2).iter().take_while(|word| self.take(word)).count()
+    }
+
     fn check(&self, pairs: usize) -> Result<(), ErrorReply> {
         let text = if self.only_new && self.only_present {
             "ERR XX and NX options at the same time are not compatible"
@@ -121,12 +126,19 @@ fn zincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     add_words(context, args, AddOptions { increments: true, ..AddOptions::default() })
 }
 
+/// Whether a `ZADD` has the option `INCR`.
+pub(crate) fn increments(args: Args<'_>) -> bool {
+    let mut options = AddOptions::default();
+    options.take_all(args);
+    options.increments
+}
+
 fn add_words<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
     mut options: AddOptions,
 ) -> Result<Reply, Stop> {
-    let taken = args.from(2).iter().take_while(|word| options.take(word)).count();
+    let taken = options.take_all(args);
     let pairs = args.from(2 + taken);
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err(ErrorReply::syntax().into());
