@@ -43,8 +43,7 @@ class QueueWorkload(Workload):
 
     def _pop(self, client: Client, queue: str) -> None:
         blocking = client.rng.random() < 0.5
-        # The timeout exceeds the client's, because a node without a leader legally returns nil when it ends.
-        reply = client.write_once(["BRPOP", queue, 10] if blocking else ["RPOP", queue])
+        reply = client.write_once(["BRPOP", queue, 2] if blocking else ["RPOP", queue])
         if reply is None:
             self.violation(f"{client.node.name} found {queue} empty although it holds an acknowledged job")
         else:

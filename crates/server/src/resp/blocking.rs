@@ -75,6 +75,8 @@ pub(super) struct Tries {
     is_first: bool,
     /// Set after a try that was refused for the moment: when to try again.
     pause: Option<Duration>,
+    /// The error of the last attempt under the client's own key, if that attempt was refused.
+    refusal: Option<Reply>,
     /// Whether the client tries again without having heard of a write.
     is_late: bool,
     /// The end of [`HALF_CLOSE_GRACE`]; `None` once every key has been tried.
@@ -135,8 +137,9 @@ impl Pipeline {
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
         let mut tries = self.tries();
-        if self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys) {
-            let attempt = match self.attempt(request, &tries, wire).await {
+        // A retry must get its first outcome, even if other clients wait for the key by now.
+        if tries.is_named || self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys) {
+            let attempt = match self.attempt(request, &mut tries, wire).await {
                 Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                 attempt => attempt?,
             };
@@ -173,7 +176,16 @@ impl Pipeline {
         let shared = self.shared();
         let id = named.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
         let grace_until = Some(time::now() + HALF_CLOSE_GRACE);
-        Tries { id, is_named, is_apart: false, is_first: true, pause: None, is_late: false, grace_until }
+        Tries {
+            id,
+            is_named,
+            is_apart: false,
+            is_first: true,
+            pause: None,
+            refusal: None,
+            is_late: false,
+            grace_until,
+        }
     }
 
     async fn wait_for_elements(
@@ -233,7 +245,8 @@ impl Pipeline {
                 }
             }
             if let Event::Over(reply) = event {
-                break reply;
+                // Nil would tell a client that retries that its earlier attempt has popped nothing.
+                break tries.refusal.take().unwrap_or(reply);
             }
         };
         drop(place);
@@ -360,7 +373,12 @@ impl Pipeline {
     }
 
     /// Executes the command once. Fails with [`CLIENT_GONE`] if the client has disconnected.
-    async fn attempt(&mut self, request: Request<'_>, tries: &Tries, wire: &mut Wire) -> io::Result<Attempt> {
+    async fn attempt(
+        &mut self,
+        request: Request<'_>,
+        tries: &mut Tries,
+        wire: &mut Wire,
+    ) -> io::Result<Attempt> {
         if tries.grace_until.is_none() && has_ended(wire).await {
             return Err(CLIENT_GONE.into());
         }
@@ -373,6 +391,8 @@ impl Pipeline {
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.node.request_id = None;
         let mut attempt = attempt?;
+        tries.refusal =
+            (tries.is_named && repeats::is_repeated(&attempt.reply)).then(|| attempt.reply.clone());
         let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
         match guard {
             Some(guard) if attempt.is_nil() || is_refused => guard.disarm(),

@@ -176,3 +176,23 @@ fn a_client_that_is_idle_or_waits_keeps_no_memory_for_replies() {
     until_blocked(cluster.server(0), 1);
     assert_eq!(holders(), 0);
 }
+
+/// A retry waited its turn, or for a leader, and then timed out with nil although its first attempt had popped a job.
+#[test]
+fn the_retry_of_a_blocking_pop_never_reports_that_it_took_nothing() {
+    let mut cluster = Cluster::new();
+    let (mut client, mut waiter) = (cluster.connect(0), cluster.connect(0));
+    let mut pop = || {
+        assert_eq!(client.call("CLIENT REQUESTID first"), "+OK|");
+        client.call("BRPOP q 0.1")
+    };
+    push(&mut waiter, "q", "job");
+    assert_eq!(pop(), "*2|$1|q|$3|job|");
+    ask(&mut waiter, "BRPOP q 0");
+    until_blocked(cluster.server(0), 1);
+    assert_eq!(pop(), "*2|$1|q|$3|job|");
+    cluster.stop(1);
+    cluster.stop(2);
+    let reply = pop();
+    assert!(reply.starts_with('-') || reply == "*2|$1|q|$3|job|", "{reply}");
+}
