@@ -8,6 +8,7 @@
 
 mod acl;
 mod audit;
+mod auto_idempotency;
 mod clients;
 mod configuration;
 mod copies;

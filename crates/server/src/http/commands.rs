@@ -5,7 +5,7 @@ use super::answer::Answer;
 use super::batch::OPERATIONS_MAX;
 use super::body::Body;
 use super::consistency::consistency;
-use super::execute::{Job, run, settle};
+use super::execute::{Job, note_lost_answer, run, settle};
 use super::permit::Caller;
 use super::query::Query;
 use super::text::JsonText;
@@ -42,6 +42,10 @@ pub(super) async fn commands(
     let commands = parse(&parsed).map_err(|what| Answer::text(StatusCode::BAD_REQUEST, what))?;
     permit(caller, namespace, &commands)?;
     refuse_open_transaction(&commands)?;
+    if headers.contains_key("idempotency-key") {
+        let text = "this route cannot honour Idempotency-Key: put CLIENT REQUESTID before each write; no command was executed";
+        return Err(Answer::text(StatusCode::BAD_REQUEST, text));
+    }
     let rights = Arc::clone(&caller.rights);
     let mut session = Session::of_request(shared, reservation.account(), namespace, rights);
     session.node.consistency = consistency;
@@ -138,8 +142,13 @@ impl Running<'_> {
     async fn execute(&mut self, namespace: NamespaceId, pending: &mut Vec<&[&[u8]]>) -> Result<(), Answer> {
         if !pending.is_empty() {
             let rules = self.session.node.rules.clone();
+            // As on a connection, `CLIENT REQUESTID` applies to the next write.
+            let writes =
+                pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
+            let id = self.session.node.request_id.take_if(|_| writes);
             let job = Job::in_order(namespace, self.session.node.consistency);
-            let mut replies = run(self.shared, Job { rules: rules.as_ref(), ..job }, pending).await?;
+            let job = Job { rules: rules.as_ref(), request_id: id.as_deref(), ..job };
+            let mut replies = run(self.shared, job, pending).await?;
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);
                 if let Ok(spec) = resolve(args) {
@@ -193,7 +202,11 @@ impl Running<'_> {
                 Ok((reply, Some(commit))) => {
                     return settle(Some(commit)).await.map(|()| reply);
                 }
-                Err(NotRun::Elsewhere) => return Ok(self.session.serve_queue(&queue).await),
+                Err(NotRun::Elsewhere) => {
+                    let reply = self.session.serve_queue(&queue).await;
+                    note_lost_answer(self.shared, &mut self.session.node);
+                    return Ok(reply);
+                }
                 Err(NotRun::Blocked(prefetch)) => {
                     let (memory, account) = (self.reservation.memory(), self.reservation.account());
                     let read = reading::read(prefetch, memory, account, 0).await;

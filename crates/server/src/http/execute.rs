@@ -12,7 +12,8 @@ use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue, RETRY_AFTER};
 use kvorum_model::{Args, Cause, ErrorReply, Publication, Reply, resolve};
 use kvorum_node::{
-    Commit, Consistency, Fetched, NamespaceId, Outcome, Prefetch, Request, Served, Session, Waited, Watched,
+    Commit, Consistency, Fetched, Mode, NamespaceId, Outcome, Prefetch, Request, Served, Session, Waited,
+    Watched,
 };
 use serde_json::json;
 use std::net::Ipv4Addr;
@@ -27,6 +28,8 @@ pub(super) struct Job<'j> {
     pub(super) atomic: bool,
     /// The idempotency key of the request.
     pub(super) request_id: Option<&'j [u8]>,
+    /// Whether a write without a key may get an automatic one when it is forwarded.
+    pub(super) assigns_ids: bool,
     /// The rules that scripts obey; `None`: they may do everything.
     pub(super) rules: Option<&'j Bytes>,
     /// Versions that keys must have; only for transactions.
@@ -36,7 +39,15 @@ pub(super) struct Job<'j> {
 impl Job<'_> {
     /// Commands that are executed one after the other.
     pub(super) fn in_order(namespace: NamespaceId, consistency: Consistency) -> Job<'static> {
-        Job { namespace, consistency, atomic: false, request_id: None, rules: None, expected: &[] }
+        Job {
+            namespace,
+            consistency,
+            atomic: false,
+            request_id: None,
+            assigns_ids: true,
+            rules: None,
+            expected: &[],
+        }
     }
 
     /// Commands that are executed as a transaction.
@@ -63,7 +74,8 @@ pub(super) async fn run_one(shared: &Shared, job: Job<'_>, words: &[&[u8]]) -> R
 
 /// Runs a command of the server itself. Returns its reply; `None`: it was not executed.
 pub(crate) async fn run_own(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
-    let job = Job::in_order(namespace, Consistency::default());
+    // No client waits for the outcome, so the keys are left for clients.
+    let job = Job { assigns_ids: false, ..Job::in_order(namespace, Consistency::default()) };
     run_one(shared, job, words).await.ok().filter(|reply| !reply.is_error())
 }
 
@@ -111,7 +123,7 @@ async fn execute(
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
     session.rules = job.rules.cloned();
     if !job.atomic {
-        let replies = in_order(shared, &mut session, requests, &mut gathering).await;
+        let replies = in_order(shared, &mut session, requests, job.assigns_ids, &mut gathering).await;
         trace::waited(session.waited());
         return replies.map(Some);
     }
@@ -135,7 +147,11 @@ async fn execute(
             Outcome::Elsewhere => break,
         }
     }
+    if job.namespace.mode() == Mode::Strong {
+        shared.request_ids.assign_to_transaction(&mut session, requests.iter().map(|request| request.spec));
+    }
     let served = shared.node.serve_transaction(&mut session, requests, &watched).await;
+    note_lost_answer(shared, &mut session);
     trace::waited(session.waited());
     match served {
         Served::Done(replies) => Ok(Some(replies)),
@@ -148,6 +164,7 @@ async fn in_order(
     shared: &Shared,
     session: &mut Session,
     requests: &[Request<'_>],
+    assigns_ids: bool,
     gathering: &mut Gathering<'_>,
 ) -> Result<Vec<Reply>, Answer> {
     let mut replies = Vec::with_capacity(requests.len());
@@ -156,7 +173,9 @@ async fn in_order(
         settle(progress.commit).await?;
         if progress.elsewhere {
             let rest = requests.get(replies.len()..).unwrap_or_default();
-            replies.extend(shared.node.serve(session, rest).await);
+            let together = if assigns_ids { shared.request_ids.assign(session, rest) } else { rest.len() };
+            replies.extend(shared.node.serve(session, rest.get(..together).unwrap_or(rest)).await);
+            note_lost_answer(shared, session);
             continue;
         }
         if let Some(prefetch) = progress.blocked {
@@ -165,6 +184,13 @@ async fn in_order(
     }
     shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
     Ok(replies)
+}
+
+/// Invalidates all client-side caches if a write was repeated, because its invalidations were lost with the first reply.
+pub(super) fn note_lost_answer(shared: &Shared, session: &mut Session) {
+    if session.lost_answer() && shared.node.pubsub().is_followed() {
+        shared.publish(Publication::any_written(), None);
+    }
 }
 
 /// Waits until what was written is durable.

@@ -230,7 +230,7 @@ impl Pipeline {
         is_split: &mut bool,
         wire: &mut Wire,
     ) -> io::Result<(usize, usize)> {
-        let sure = self.session.make_sure(requests);
+        let sure = self.session.shared.request_ids.assign(&mut self.session.node, requests);
         *is_split |= sure < requests.len();
         let requests = requests.get(..sure).unwrap_or(requests);
         let (shared, begun) = (&self.session.shared, time::now());
@@ -425,7 +425,6 @@ impl Pipeline {
                     self.session.node.resume(fetched);
                 }
                 Err(NotRun::Elsewhere) => {
-                    self.session.make_queue_sure(&queue);
                     let reply = self.session.serve_queue(&queue).await;
                     let waited = waited + self.session.node.waited();
                     self.count_queue(&queue, &reply, begun, waited);

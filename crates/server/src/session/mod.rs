@@ -22,7 +22,6 @@ mod rights;
 mod save;
 mod script;
 mod state;
-mod sure;
 mod track;
 mod tracking;
 mod transaction;

@@ -108,6 +108,8 @@ impl Session {
 
     /// Runs a transaction on whichever node leads its keys. Returns when the reply may be sent.
     pub(crate) async fn serve_queue(&mut self, queue: &Queue) -> Reply {
+        let commands = queue.commands.iter().map(|command| command.spec);
+        self.shared.request_ids.assign_to_transaction(&mut self.node, commands);
         let words: Vec<Vec<&[u8]>> =
             queue.commands.iter().map(|command| command.words.iter().map(Bytes::as_ref).collect()).collect();
         let shared = std::sync::Arc::clone(&self.shared);

@@ -14,6 +14,7 @@ mod cluster_endpoint;
 mod compare;
 mod compare_acl;
 mod console_api;
+mod every_path;
 mod function;
 mod hot_keys;
 mod http;

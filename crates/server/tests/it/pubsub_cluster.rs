@@ -67,6 +67,11 @@ impl Cluster {
         self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), |_| {}));
     }
 
+    /// Takes a server out of the cluster. It runs until it is dropped.
+    pub(crate) fn take(&mut self, at: usize) -> Running {
+        self.servers[at].take().unwrap()
+    }
+
     pub(crate) fn server(&self, at: usize) -> &Running {
         self.servers[at].as_ref().unwrap()
     }
