@@ -6,7 +6,7 @@
 pub struct Args<'r>(&'r [&'r [u8]]);
 
 impl<'r> Args<'r> {
-    /// Wraps the words of one command, the name among them.
+    /// Wraps the words of one command, including its name.
     pub fn new(words: &'r [&'r [u8]]) -> Args<'r> {
         Args(words)
     }
@@ -21,7 +21,8 @@ impl<'r> Args<'r> {
         self.0.get(index).copied()
     }
 
-    /// The word at `index`; empty past the end. For words whose presence the arity has already checked.
+    /// Returns the word at `index`, or an empty slice if there is none. Use this for words whose presence the
+    /// arity check guarantees.
     pub fn at(self, index: usize) -> &'r [u8] {
         self.get(index).unwrap_or_default()
     }
@@ -36,7 +37,7 @@ impl<'r> Args<'r> {
         self.0.len()
     }
 
-    /// Whether there is no name, and so no command.
+    /// Whether the command is empty, without even a name.
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
     }

@@ -90,8 +90,9 @@ fn at_index(first: i32) -> Reply {
     typed("index", &[("index", Reply::Integer(first.into()))])
 }
 
-/// Redis counts the last key from the first one, except from the end of the command. `limit` 2:
-/// only the first half of the keys.
+/// Describes a range of keys. Redis gives the last key relative to the first one, unless it is negative and
+/// thus relative to the end of the command. A `limit` of 2 means that only the first half of the words are
+/// keys.
 fn in_range(first: i32, last: i32, step: i32, limit: i64) -> Reply {
     let last = if last >= 0 { last - first } else { last };
     let fields = [("lastkey", last.into()), ("keystep", step.into()), ("limit", limit)];

@@ -14,14 +14,14 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::cell::RefCell;
 
-/// A command that reads and writes keys. The arity has been checked. Run it by [`evaluate`].
+/// The implementation of a command that reads and writes keys. The arity has already been checked. Call it
+/// through [`evaluate`].
 pub type DataFn = for<'r> fn(&mut Context<'_, 'r>, Args<'r>) -> Result<Reply, Stop>;
 
-/// Bytes of a key that an error message quotes at most.
+/// The maximum number of bytes of a key that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// Everything that a data command depends on: a view of the keys, the time, and a place for its
-/// effects.
+/// Everything that a data command depends on: a view of the keys, the time, and a buffer for its effects.
 pub struct Context<'a, 'r> {
     view: &'a dyn View,
     now_ms: u64,
@@ -32,12 +32,13 @@ pub struct Context<'a, 'r> {
     seen: RefCell<SmallVec<[Seen; 1]>>,
 }
 
-/// An expanded collection: its elements become garbage once its key gets another value or none.
+/// An expanded collection that the command has read. Its elements become garbage once its key is overwritten
+/// or deleted.
 struct Seen {
     key: SmallVec<[u8; 32]>,
     tag: u8,
     all: Expanded,
-    /// What the command works on, if that is not all of it.
+    /// The subset of the elements that the command works on, if it has not read the whole collection.
     part: Option<Packed>,
 }
 
@@ -65,14 +66,14 @@ pub fn evaluate<'r>(
 }
 
 impl<'a, 'r> Context<'a, 'r> {
-    /// For reads that are no evaluation of a command.
+    /// Creates a context. Also used for reads outside the evaluation of a command.
     pub(crate) fn reading(view: &'a dyn View, now_ms: u64, effects: &'a mut Effects<'r>) -> Context<'a, 'r> {
         Context { view, now_ms, effects, keeps_effects: false, seen: RefCell::default() }
     }
 }
 
 impl<'r> Context<'_, 'r> {
-    /// What the command reads from.
+    /// The view that the command reads from.
     pub(crate) fn view(&self) -> &dyn View {
         self.view
     }
@@ -81,12 +82,12 @@ impl<'r> Context<'_, 'r> {
         self.effects
     }
 
-    /// What this command has changed of elements, which [`element`](Context::element) does not show.
+    /// Returns this command's own changes of elements, which [`element`](Context::element) does not reflect.
     pub(crate) fn changed_elements(&self) -> &ElementChanges<'r> {
         self.effects.elements()
     }
 
-    /// Names an event of a key, to be told with the command's effects.
+    /// Records a keyspace event for `key`, to be published with the command's effects.
     pub(crate) fn tell(&mut self, key: &'r [u8], event: &'static str) {
         self.effects.tell(key, event);
     }
@@ -117,7 +118,8 @@ impl<'r> Context<'_, 'r> {
         Ok(found)
     }
 
-    /// The elements of a collection that was read go with its key, unless this is its new value.
+    /// Purges the elements of the expanded collection that was read under `key`, unless the key's new `value`
+    /// still refers to the same incarnation.
     fn release(&mut self, key: &'r [u8], value: &[u8]) {
         let seen = self.seen.get_mut();
         let Some(place) = seen.iter().position(|seen| *seen.key == *key) else { return };
@@ -129,14 +131,14 @@ impl<'r> Context<'_, 'r> {
         }
     }
 
-    /// Notes that a command works on a part of an expanded collection.
+    /// Records that the command works on a part of an expanded collection.
     pub(crate) fn note_part(&self, key: &[u8], part: &Packed) {
         if let Some(seen) = self.seen.borrow_mut().iter_mut().find(|seen| *seen.key == *key) {
             seen.part = Some(part.clone());
         }
     }
 
-    /// Notes that what the command writes is the whole collection.
+    /// Records that the command's write replaces the whole collection, not only a part that it has read.
     pub(crate) fn forget_part(&self, key: &[u8]) {
         self.seen.borrow_mut().iter_mut().filter(|seen| *seen.key == *key).for_each(|seen| seen.part = None);
     }
@@ -148,20 +150,22 @@ impl<'r> Context<'_, 'r> {
         Some((seen.part.clone()?, seen.all.incarnation, seen.all.count))
     }
 
-    /// An expanded collection that the command has read.
+    /// Returns the incarnation and element count of an expanded collection that the command has read.
     pub(crate) fn seen(&self, key: &[u8]) -> Option<(Incarnation, u64)> {
         let seen = self.seen.borrow();
         seen.iter().find(|seen| *seen.key == *key).map(|seen| (seen.all.incarnation, seen.all.count))
     }
 
-    /// A hash that was read and has fields that expire by themselves.
+    /// Returns the metadata of the hash under `key`, if the command has read it and it has fields with their
+    /// own expiry.
     pub(crate) fn hash_with_times(&self, key: &[u8]) -> Option<Expanded> {
         let seen = self.seen.borrow();
         let seen = seen.iter().find(|seen| *seen.key == *key && seen.tag == TAG_HASH)?;
         (!seen.all.state.is_empty()).then(|| seen.all.clone())
     }
 
-    /// The elements of a collection that was read do not go with its key: another one has them.
+    /// Prevents the elements of the collection under `key` from being purged with the key, because another
+    /// key has taken them over.
     pub(crate) fn keep_elements(&mut self, key: &[u8]) {
         self.seen.get_mut().retain(|seen| *seen.key != *key);
     }
@@ -191,7 +195,8 @@ impl<'r> Context<'_, 'r> {
         self.collection_of(key, found, tag)
     }
 
-    /// The collection that a key's record is.
+    /// Returns the collection stored in the record `found`, which must have the type `tag`. An absent one is
+    /// empty.
     pub(crate) fn collection_of(&self, key: &[u8], found: Option<Record>, tag: u8) -> Result<Packed, Stop> {
         match found {
             None => Ok(Packed::default()),
@@ -237,7 +242,7 @@ impl<'r> Context<'_, 'r> {
         self.view.label(key)
     }
 
-    /// How often the key was used of late.
+    /// Returns how often the key was accessed recently.
     pub(crate) fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         self.view.accesses(key)
     }
@@ -282,7 +287,7 @@ impl<'r> Context<'_, 'r> {
     /// Deletes the key if it exists; returns whether it did.
     pub(crate) fn delete_present(&mut self, key: &'r [u8]) -> Result<bool, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(false) };
-        // A string has no elements to go with it: one lookup is enough.
+        // A string has no elements to purge, so one lookup is enough.
         if meta.tag != TAG_STRING {
             self.replace(key)?;
         }
@@ -310,7 +315,8 @@ pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
     Err(damaged(key, &wrong))
 }
 
-/// The error for a value that can't be read. `wrong`: what it is or has.
+/// Returns the error for a value that cannot be read. `wrong` completes the sentence, for example "is
+/// damaged".
 pub(crate) fn damaged(key: &[u8], wrong: &str) -> Stop {
     let key = key.get(..QUOTED_BYTES_MAX).unwrap_or(key).escape_ascii();
     let text = format!("ERR the value of the key '{key}' {wrong}");

@@ -29,7 +29,7 @@ impl Value<'_> {
         }
     }
 
-    /// The bytes with an owner; copies borrowed ones.
+    /// Returns the value as owned bytes, copying borrowed ones.
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Value::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
@@ -73,7 +73,7 @@ pub enum Effect<'r> {
     Put {
         /// The key.
         key: Value<'r>,
-        /// Its new value.
+        /// The new value.
         value: Value<'r>,
         /// Expiry in absolute Unix milliseconds.
         expires_at: Option<u64>,
@@ -118,11 +118,11 @@ pub struct Effects<'r> {
     places: HashMap<Value<'r>, usize>,
     /// Whether all keys of the namespace are deleted first.
     clears: bool,
-    /// What changes in expanded collections; the change of each one's metadata entry is in `list`.
+    /// The changes inside expanded collections. The change of each collection's metadata entry is in `list`.
     elements: ElementChanges<'r>,
-    /// Events of keys, where they do not follow from the command's name.
+    /// Keyspace events that cannot be derived from the command's name.
     events: Vec<(&'r [u8], &'static str)>,
-    /// How many new incarnations the command has asked for.
+    /// The number of new incarnations that the command has requested.
     requested: u16,
 }
 
@@ -203,12 +203,12 @@ impl<'r> Effects<'r> {
         self.requested = 0;
     }
 
-    /// Names an event of a key.
+    /// Records a keyspace event for `key`.
     pub(crate) fn tell(&mut self, key: &'r [u8], event: &'static str) {
         self.events.push((key, event));
     }
 
-    /// The events that a command has named.
+    /// Returns the events that the command has recorded for `key`.
     pub(crate) fn told(&self, key: &[u8]) -> impl Iterator<Item = &'static str> {
         self.events.iter().filter(move |(of, _)| *of == key).map(|(_, event)| *event)
     }
@@ -222,20 +222,21 @@ impl<'r> Effects<'r> {
         &mut self.elements
     }
 
-    /// How many new incarnations were asked for.
+    /// Returns the number of new incarnations that were requested.
     pub fn requested_incarnations(&self) -> u16 {
         self.requested
     }
 
-    /// The index of one more new incarnation, where the commands before have asked for so many; `None`: there are too many.
+    /// Requests a new incarnation and returns its index, given that earlier commands have requested `before`.
+    /// Returns `None` if there are too many.
     pub(crate) fn request_incarnation(&mut self, before: u16) -> Option<u16> {
         let index = before.checked_add(self.requested)?;
         self.requested = self.requested.checked_add(1)?;
         Some(index)
     }
 
-    /// Adds the effects of a later command. New incarnations of that one are counted from those of this one on: see
-    /// [`View::requested_incarnations`](crate::View::requested_incarnations).
+    /// Appends the effects of a later command. The indexes of its new incarnations must continue after those
+    /// requested here: see [`View::requested_incarnations`](crate::View::requested_incarnations).
     pub fn extend(&mut self, later: Effects<'r>) {
         if later.clears {
             self.clear_all();
@@ -253,7 +254,8 @@ impl<'r> Effects<'r> {
         owned
     }
 
-    /// Gives the new incarnations their op ids, by the user key, and indexes that follow `before`.
+    /// Assigns the final ids to the requested incarnations: each gets the op id that `op_id` returns for its
+    /// user key, and its index is offset by `before`.
     pub fn settle_incarnations(&mut self, before: u16, op_id: impl Fn(&[u8]) -> u64) {
         if self.requested == 0 {
             return;

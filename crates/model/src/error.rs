@@ -10,7 +10,7 @@ pub struct ErrorReply(Cow<'static, str>, Cause);
 /// The cause of an error, where its code does not say enough: Redis uses `ERR` for all of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cause {
-    /// As the code says; for `ERR`, the command itself.
+    /// The code describes the cause; for `ERR`, the command itself is at fault.
     #[default]
     Coded,
     /// A limit is exceeded.
@@ -21,7 +21,7 @@ pub enum Cause {
     Storage,
 }
 
-/// Only the text counts, because clients and other nodes see nothing else.
+/// Compares only the text, because clients and other nodes see nothing else.
 impl PartialEq for ErrorReply {
     fn eq(&self, other: &ErrorReply) -> bool {
         self.0 == other.0
@@ -50,8 +50,8 @@ impl ErrorReply {
         self.1
     }
 
-    /// The text for other nodes. The cause is encoded as line ends after it, since no text contains
-    /// any; a release without this encoding shows spaces.
+    /// Encodes the error for other nodes. The cause is encoded as trailing newlines, since no error text
+    /// contains any; a release without this encoding shows them as spaces.
     pub fn told(&self) -> String {
         let line_ends = match self.1 {
             Cause::Coded => "",

@@ -1,22 +1,24 @@
-//! Floating point numbers as Redis reads and writes them.
+//! Parsing and formatting of floating-point numbers, compatible with Redis.
 //!
-//! - [`number`] reads a score or another double, [`double_text`] writes one as replies do; [`score_bytes`] and [`score`] are for packed sorted
-//!   sets.
-//! - [`LongDouble`](crate::long_double::LongDouble) is for `HINCRBYFLOAT` and its like.
+//! - [`number`] parses a score or another double, and [`double_text`] formats one for a reply.
+//!   [`score_bytes`] and [`score`] encode and decode the scores of packed sorted sets.
+//! - [`LongDouble`](crate::long_double::LongDouble) is used by `HINCRBYFLOAT` and similar commands.
 
 use crate::error::ErrorReply;
 
-/// A number as it was written, before it is rounded to what a type can hold.
+/// The textual form of a number, before it is rounded to a floating-point type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Spelled<'t> {
     /// `inf` or `infinity`.
     Infinite,
-    /// Digits before and behind the point, times 10 to the power of the exponent; of hexadecimal ones 2 to that power.
+    /// The digits before and after the point, multiplied by 10 to the power of `exponent`, or by 2 to that
+    /// power if the digits are hexadecimal.
     Digits { is_hex: bool, whole: &'t [u8], fraction: &'t [u8], exponent: i64 },
 }
 
 impl Spelled<'_> {
-    /// Whether it is minus, and the rest: what C's `strtod` takes, but for `nan`, which no command takes.
+    /// Parses `text` into whether it is negative and its magnitude. Accepts what C's `strtod` accepts, except
+    /// `nan`, which no command allows.
     pub(crate) fn read(text: &[u8]) -> Option<(bool, Spelled<'_>)> {
         let (is_negative, text) = match text {
             [b'-', rest @ ..] => (true, rest),
@@ -51,7 +53,7 @@ impl Spelled<'_> {
         Some((is_negative, Spelled::Digits { is_hex, whole, fraction, exponent }))
     }
 
-    /// Whether any digit is not 0: rounded to nothing, such a number is out of range.
+    /// Whether all digits are 0. Any other number that rounds to 0 is out of range.
     fn is_zero(&self) -> bool {
         match self {
             Spelled::Infinite => false,
@@ -62,7 +64,7 @@ impl Spelled<'_> {
     }
 }
 
-/// Exponents beyond are out of any range, whatever the digits are.
+/// The bound to which exponents are clamped. Larger ones are out of range for any digits.
 const POWER_MAX: i64 = 1 << 40;
 
 fn power(text: &[u8]) -> Option<i64> {
@@ -80,7 +82,8 @@ fn power(text: &[u8]) -> Option<i64> {
     Some(if is_negative { -size } else { size })
 }
 
-/// Hexadecimal digits as an integer and the power of 2 to multiply it with; and whether anything not 0 is left out at the end.
+/// Converts hexadecimal digits to an integer and the power of 2 to multiply it by. The flag is set if
+/// non-zero trailing digits were dropped.
 pub(crate) fn hex(whole: &[u8], fraction: &[u8], exponent: i64) -> (u128, i64, bool) {
     let (mut value, mut power, mut has_more) = (0u128, exponent, false);
     for (at, byte) in whole.iter().chain(fraction).enumerate() {
@@ -120,7 +123,7 @@ fn nearest(text: &[u8]) -> Option<(f64, Spelled<'_>)> {
         Spelled::Digits { whole, fraction, exponent, .. } => {
             let (value, power, has_more) = hex(whole, fraction, exponent);
             let power = i32::try_from(power.clamp(-4_000, 4_000)).ok()?;
-            // In two steps, because the smallest numbers are smaller than the smallest power.
+            // Scale in two steps, because for the smallest numbers the whole power of 2 would underflow.
             (value | u128::from(has_more)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2)
         }
     };
@@ -148,11 +151,12 @@ pub fn double_text(number: f64) -> String {
     }
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if number.abs() <= WHOLE_MAX && number.fract() == 0.0 {
-        // An integer is much quicker to write. It has no negative zero, and beyond 2⁵³ more digits than the shortest text.
+        // Integers are much faster to format. However, they have no negative zero, and above 2⁵³ they print
+        // more significant digits than the shortest representation.
         let is_exact = number != 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64;
         return if is_exact { (number as i64).to_string() } else { number.to_string() };
     }
-    // One digit, a point, the others, and the power of ten of the first one.
+    // Scientific notation: one digit, a point, the remaining digits, and the decimal exponent.
     let shortest = format!("{:e}", number.abs());
     let (digits, power) = shortest.split_once('e').unwrap_or((&shortest, "0"));
     let power: i32 = power.parse().unwrap_or(0);
@@ -183,12 +187,12 @@ pub fn decimal_text(number: f64) -> String {
     if text == "-0" { "0".to_owned() } else { text.to_owned() }
 }
 
-/// A score as an element of a packed sorted set: its bits, the highest first.
+/// Encodes a score as an element of a packed sorted set: its bits in big-endian order.
 pub(crate) fn score_bytes(score: f64) -> [u8; 8] {
     score.to_bits().to_be_bytes()
 }
 
-/// The score in an element of a packed sorted set; 0 for an element that is none.
+/// Decodes a score of a packed sorted set. Returns 0 if the element is not 8 bytes long.
 pub(crate) fn score(element: &[u8]) -> f64 {
     element.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }

@@ -1,25 +1,27 @@
-//! Glob patterns with Redis' rules: `*`, `?`, `[abc]`, `[^a-z]`, `\` before a character that is meant literally.
+//! Glob patterns with Redis' rules: `*`, `?`, `[abc]`, `[^a-z]`, and `\` to escape a character.
 
-/// Whether letters match in either case.
+/// Whether matching is case-sensitive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
-    /// Only their own case, as for keys.
+    /// Case-sensitive, as for keys.
     Exact,
-    /// Either, as for names of settings and commands.
+    /// Case-insensitive, as for the names of settings and commands.
     Ignored,
 }
 
-/// Whether `text` matches `pattern`, both of any bytes. Oddities are Redis' own: an unclosed class ends with the pattern, `[]` matches
-/// nothing, `[^]` anything, an escaped character in a class keeps its case, and nothing but the empty pattern matches the empty text.
+/// Returns whether `text` matches `pattern`. Both may contain arbitrary bytes. Redis' quirks are preserved:
+/// an unclosed class ends with the pattern, `[]` matches nothing, `[^]` matches any byte, an escaped
+/// character in a class is always case-sensitive, and only the empty pattern matches the empty text.
 ///
-/// Every element but `*` takes exactly one byte, so that on a mismatch only the last `*` need take one more: at most
-/// `pattern.len() × text.len()` steps, for any pattern.
+/// Every element except `*` consumes exactly one byte, so after a mismatch only the last `*` has to consume
+/// one more. Matching therefore takes at most `pattern.len() × text.len()` steps for any pattern.
 pub fn glob_match(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
     let (mut at, mut read) = (0, 0);
-    // Where to go on after a mismatch: right behind the last `*`, and at the text that it has not taken yet.
+    // Where to resume after a mismatch: the pattern index after the last `*`, and the index of the first byte
+    // that this `*` has not consumed yet.
     let mut retry: Option<(usize, usize)> = None;
     while let Some(byte) = text.get(read) {
         let rest = pattern.get(at..).unwrap_or_default();
@@ -49,7 +51,7 @@ pub fn glob_match(pattern: &[u8], text: &[u8], case: Case) -> bool {
     pattern.get(at..).unwrap_or_default().iter().all(|each| *each == b'*')
 }
 
-/// What every text begins with that matches `pattern`.
+/// Returns the literal prefix that all texts matching `pattern` share.
 pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     let mut rest = pattern;
@@ -64,7 +66,8 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Whether the first element of `pattern` (not empty, not `*`) fits `byte`, and how long that element is.
+/// Returns whether the first element of `pattern` matches `byte`, and the length of that element. The pattern
+/// must not be empty or begin with `*`.
 fn element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
     match pattern {
         [b'?', ..] => (true, 1),
@@ -78,7 +81,8 @@ fn element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
     }
 }
 
-/// A class, behind its `[`: whether it has `byte`, and its length up to and with the `]`.
+/// Matches a character class, given without its opening `[`. Returns whether it contains `byte`, and its
+/// length including the `]`.
 fn class_element(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
@@ -191,7 +195,7 @@ mod tests {
         assert!(!exact(&pattern, &text));
     }
 
-    /// The rules said plainly, with a search over everything that a `*` may take.
+    /// A naive reference matcher that tries every length that a `*` may consume.
     fn plain(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], []) => true,

@@ -1,27 +1,28 @@
-//! Extended precision numbers, in which Redis adds for `INCRBYFLOAT` and `HINCRBYFLOAT`: 64 bits of precision, as C's `long double` has on x86.
-//! So sums of short decimal numbers come out as a person expects them.
+//! Extended-precision arithmetic for `INCRBYFLOAT` and `HINCRBYFLOAT`. Like Redis, it uses a 64-bit mantissa,
+//! as C's `long double` has on x86, so that sums of short decimal numbers give the expected result.
 
 use crate::float::{Spelled, hex};
 
 /// Longest text that is read as a number, in bytes.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
-/// The smallest number that is not 0 is 2 to this power.
+/// The binary exponent of the smallest non-zero number.
 const EXPONENT_MIN: i32 = -16_445;
-/// The highest exponent of a number of 64 bits.
+/// The largest binary exponent for a 64-bit mantissa.
 const EXPONENT_MAX: i32 = 16_320;
 
-/// Powers of ten that a number can have, with a margin: beyond them nothing needs to be computed.
+/// The decimal exponents that a number can have, with a margin. Numbers outside are rejected without
+/// conversion.
 const DECIMAL_EXPONENTS: std::ops::RangeInclusive<i64> = -4_970..=4_940;
 
-/// Digits behind the point in the text.
+/// The number of decimal places in formatted output.
 const DECIMALS: usize = 17;
 const ONE_IN_TEXT: u128 = 10u128.pow(17);
 
-/// A number of 64 bits times a power of 2, or infinity.
+/// A 64-bit mantissa times a power of 2, or infinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LongDouble {
-    /// More than there is room for.
+    /// Infinity, also the result of an overflow.
     Infinite { is_negative: bool },
     /// `mantissa` × 2^`exponent`. The highest bit of the mantissa is set, unless the exponent is the smallest one.
     Finite { is_negative: bool, mantissa: u64, exponent: i32 },
@@ -32,7 +33,8 @@ impl LongDouble {
     pub(crate) const ZERO: LongDouble =
         LongDouble::Finite { is_negative: false, mantissa: 0, exponent: EXPONENT_MIN };
 
-    /// The number nearest to what the text says; `None` for a text that is no number, or one out of range.
+    /// Parses `text` to the nearest representable number. Returns `None` if it is not a number or is out of
+    /// range.
     pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -53,12 +55,12 @@ impl LongDouble {
         }
     }
 
-    /// Whether it is not infinite.
+    /// Whether the number is finite.
     pub(crate) fn is_finite(self) -> bool {
         matches!(self, LongDouble::Finite { .. })
     }
 
-    /// The sum, rounded to 64 bits. An infinite one stays so.
+    /// Returns the sum, rounded to 64 bits. If an operand is infinite, that operand is returned.
     pub(crate) fn plus(self, other: LongDouble) -> LongDouble {
         let (
             LongDouble::Finite { exponent: left, mantissa: a, .. },
@@ -69,7 +71,7 @@ impl LongDouble {
         };
         let (large, small) = if (left, a) >= (right, b) { (self, other) } else { (other, self) };
         let (large, small) = (large.parts(), small.parts());
-        // Two bits stay free for the carry, and 62 below decide about the rounding.
+        // The top two bits stay free for the carry, and the low 62 bits determine the rounding.
         const SPARE_BITS: i32 = 62;
         let high = u128::from(large.1) << SPARE_BITS;
         let wide = u128::from(small.1) << SPARE_BITS;
@@ -87,7 +89,7 @@ impl LongDouble {
         }
     }
 
-    /// In decimal, with at most 17 digits behind the point and no zeros at the end.
+    /// Formats the number in decimal, with at most 17 decimal places and no trailing zeros.
     pub(crate) fn text(self) -> String {
         let (is_negative, mantissa, exponent) = self.parts();
         if !self.is_finite() {
@@ -107,7 +109,8 @@ impl LongDouble {
     }
 }
 
-/// `value` without its lowest `bits`, rounded to the nearest, and between two to the even one. `has_more`: the value is a little more.
+/// Shifts `value` right by `bits`, rounding to nearest with ties to even. `has_more` is the sticky bit: the
+/// exact value is slightly greater than `value`.
 fn round_off(value: u128, bits: u32, has_more: bool) -> u128 {
     if bits == 0 {
         return value;
@@ -142,8 +145,9 @@ fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> Lon
     LongDouble::Finite { is_negative, mantissa, exponent }
 }
 
-/// Decimal digits as an integer and the power of 2 to multiply it with, exact to far more than 64 bits; and whether they are a little more. `None`
-/// if they are out of every range.
+/// Converts decimal digits to an integer and the power of 2 to multiply it by, accurate to far more than 64
+/// bits. The flag is set if the exact value is slightly greater. Returns `None` if the number is far out of
+/// range.
 fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, bool)> {
     let digits: Vec<u8> = whole.iter().chain(fraction).copied().skip_while(|digit| *digit == b'0').collect();
     let mut power = exponent.checked_sub(i64::try_from(fraction.len()).ok()?)?;
@@ -160,7 +164,8 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
         value.multiply_add(10u32.pow(u32::try_from(step).ok()?), 0);
         power -= step;
     }
-    // Dividing by 10^n takes less than 10n/3 + 1 bits away: so many more keep the quotient longer than 64 bits.
+    // Dividing by 10^n removes fewer than 10n/3 + 1 bits. Shift left first, so that the quotient keeps more
+    // than 64 bits.
     let needed = power.unsigned_abs() * 10 / 3 + 100;
     let bits = if power < 0 { u32::try_from(needed).ok()?.saturating_sub(value.bits()) } else { 0 };
     value.shift_left(bits);
@@ -176,7 +181,8 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
 
 const NINE_DIGITS: usize = 9;
 
-/// A whole number of any length: 32 bits in each place, the lowest first, the highest never 0.
+/// An arbitrary-precision unsigned integer: 32-bit limbs, least significant first. The most significant limb
+/// is never 0.
 struct Large(Vec<u32>);
 
 impl Large {
@@ -209,7 +215,7 @@ impl Large {
         }
     }
 
-    /// Divides by `divisor`; the remainder.
+    /// Divides by `divisor` in place and returns the remainder.
     fn divide(&mut self, divisor: u32) -> u32 {
         let (divisor, mut rest) = (u64::from(divisor), 0u64);
         for place in self.0.iter_mut().rev() {
@@ -228,7 +234,8 @@ impl Large {
         self.trim();
     }
 
-    /// The highest four places, how many bits are below them, and whether any of these is set.
+    /// Returns the four most significant limbs, the number of bits below them, and whether any of those bits
+    /// is set.
     fn top(&self) -> (u128, u32, bool) {
         let below = self.0.len().saturating_sub(4);
         let (low, high) = self.0.split_at(below);

@@ -90,7 +90,8 @@ impl EventClasses {
         self.is_on() && self.has(EventClasses::EXPIRED)
     }
 
-    /// Whether expired fields of hashes are published, or hashes that end with them.
+    /// Whether events are published for expired hash fields, or for hashes that are deleted because their
+    /// last field expired.
     pub fn tell_fields(self) -> bool {
         self.is_on() && (self.has(EventClasses::HASH) || self.has(EventClasses::GENERIC))
     }
@@ -195,7 +196,7 @@ impl Notices<'_> {
                 if names_its_events(spec) {
                     told.extend((class == EventClasses::HASH && !is_put).then_some(DELETED));
                 } else if spec.name == "reap" && !told.is_empty() {
-                    // A hash goes with its last field, as if that had been deleted.
+                    // A hash is deleted when its last field expires, as if that field had been deleted.
                     told.extend((!is_put).then_some(DELETED));
                 } else if spec.name != "reap" || !is_put {
                     told.extend(events(spec, args, effect));
@@ -218,7 +219,7 @@ impl Notices<'_> {
         Ok(messages)
     }
 
-    /// Has a key looked after when it expires, or some of its fields do.
+    /// Schedules notifications for the expiry of a key and of its earliest hash field, if any are wanted.
     fn await_expiry(&self, key: &[u8], expires_at: Option<u64>, of_fields: Option<u64>) {
         let of_hash = of_fields.is_some() && self.classes.tell_fields();
         if self.is_cached || self.classes.tell_expired() || of_hash {
@@ -249,11 +250,12 @@ impl Notices<'_> {
     }
 }
 
-/// Whether a client that waits for elements may find some now, or that there will be none.
+/// Returns whether the effect may unblock a waiting client, because elements have arrived or because none can
+/// arrive any more.
 fn gives_elements(spec: &CommandSpec, view: &dyn View, effect: &Effect<'_>) -> Result<bool, Stop> {
     Ok(match effect {
         Effect::Put { tag: TAG_LIST | TAG_SORTED_SET, .. } => true,
-        // Most commands for streams only note who has got which entries.
+        // Most stream commands only record which consumer has received which entries.
         Effect::Put { tag: TAG_STREAM, .. } => {
             spec.group != Group::Stream || matches!(spec.name, "xadd" | "xgroup|destroy")
         }
@@ -262,7 +264,8 @@ fn gives_elements(spec: &CommandSpec, view: &dyn View, effect: &Effect<'_>) -> R
     })
 }
 
-/// Whether the events of a command do not follow from its name: streams, and commands that give fields of hashes a time to live or take it.
+/// Returns whether a command records its events itself, because they cannot be derived from its name. This
+/// applies to stream commands and to commands that set or remove the time to live of hash fields.
 fn names_its_events(spec: &CommandSpec) -> bool {
     let of_fields = ["hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist", "hgetex", "hsetex"];
     spec.group == Group::Stream || of_fields.contains(&spec.name)
@@ -279,7 +282,7 @@ fn events(spec: &'static CommandSpec, args: Args<'_>, effect: &Effect<'_>) -> Ve
     let is_put = matches!(effect, Effect::Put { .. });
     let expire = (EventClasses::GENERIC, "expire");
     if !is_put && matches!(spec.name, "set" | "setv") {
-        // A value without a time to live.
+        // The value was set with an expiry that has already passed.
         return vec![(EventClasses::STRING, "set"), expire, (EventClasses::EXPIRED, "expired")];
     }
     let (event, removes) = event(spec, args, effect);

@@ -1,9 +1,9 @@
-//! Numbers as Redis reads them: canonical decimal, nothing around it.
+//! Integer parsing compatible with Redis: canonical decimal only, with no surrounding characters.
 
 use crate::error::ErrorReply;
 use std::ops::Range;
 
-/// A signed 64-bit integer in its one canonical form: no plus, no spaces, no leading zeros, no `-0`.
+/// Parses a signed 64-bit integer in canonical form: no plus sign, no spaces, no leading zeros, no `-0`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -17,7 +17,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// An unsigned 64-bit integer in its canonical form. Versions are written so.
+/// Parses an unsigned 64-bit integer in canonical form, such as a version.
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     let canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..]);
     if !canonical {
@@ -29,18 +29,19 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// As [`parse_i64`], with the error that a client gets.
+/// Like [`parse_i64`], but returns the error for the client.
 pub(crate) fn integer(text: &[u8]) -> Result<i64, ErrorReply> {
     parse_i64(text).ok_or_else(ErrorReply::not_an_integer)
 }
 
-/// A count that a client gave, of at least `least`; anything else is the error `text`.
+/// Parses a count that must be at least `least`. Anything else results in the error `text`.
 pub(crate) fn at_least(least: i64, word: &[u8], text: &'static str) -> Result<usize, ErrorReply> {
     let number = parse_i64(word).filter(|number| *number >= least);
     number.and_then(|number| usize::try_from(number).ok()).ok_or_else(|| ErrorReply::new(text))
 }
 
-/// The places from index `start` to index `stop`, both included, as far as a collection of this length has them: negative ones count from the end.
+/// Converts the inclusive indexes `start` and `stop` to a range, clamped to a collection of `length`
+/// elements. Negative indexes count from the end.
 pub(crate) fn places(start: i64, stop: i64, length: usize) -> Range<usize> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     let from_begin = |index: i64| if index < 0 { index + length } else { index };

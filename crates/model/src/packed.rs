@@ -28,26 +28,27 @@
 use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
 
-/// Longest value that a collection may have, in bytes: a write copies all of it.
+/// The maximum size of a packed collection in bytes. It is limited because every write copies the whole
+/// value.
 pub const PACKED_BYTES_MAX: usize = 1024 * 1024;
 
-/// What is copied into one buffer at most, in bytes: more than the effects of a command may have.
+/// The maximum number of bytes copied into one buffer. This exceeds the limit for the effects of a command.
 pub(crate) const COPIED_BYTES_MAX: usize = 64 * PACKED_BYTES_MAX;
 
 const PACKED: u8 = 0;
 
-/// Bits of a length in one byte.
+/// The number of length bits per varint byte.
 const LENGTH_BITS: u32 = 7;
 const MORE: u8 = 1 << LENGTH_BITS;
-/// Bytes of the longest length that is read: 2³² − 1 and more are none.
+/// The maximum size of an encoded length in bytes. This is enough for any valid length, which is below 2³² − 1.
 const LENGTH_BYTES_MAX: usize = 5;
 
 /// The size up to which a collection is packed. Beyond either limit it is expanded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackedLimits {
-    /// Bytes of its value.
+    /// The maximum size of the packed value in bytes.
     pub bytes_max: usize,
-    /// Elements; fields and members each count once.
+    /// The maximum number of elements. A field with its value, or a member with its score, counts once.
     pub elements_max: usize,
 }
 
@@ -57,10 +58,10 @@ impl Default for PackedLimits {
     }
 }
 
-/// Why a value is no packed collection.
+/// The reason why a value cannot be read as a packed collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// An element ends behind the value, or there is none where one must be.
+    /// An element extends past the end of the value, or a required element is missing.
     Damaged,
     /// An encoding that this release does not know.
     Encoding(u8),
@@ -69,7 +70,7 @@ pub(crate) enum Unreadable {
 /// The elements of a collection, checked once and read in place.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Packed {
-    /// With the encoding byte; empty for an absent collection.
+    /// The stored value, including the encoding byte. Empty for an absent collection.
     value: Bytes,
     count: usize,
     expires_at: Option<u64>,
@@ -92,7 +93,7 @@ impl Packed {
         if count == 0 { Err(Unreadable::Damaged) } else { Ok(Packed { value, count, expires_at }) }
     }
 
-    /// Number of elements; fields and values, scores and members each count.
+    /// Returns the number of elements. Fields, values, scores and members are all counted separately.
     pub(crate) fn len(&self) -> usize {
         self.count
     }
@@ -102,7 +103,7 @@ impl Packed {
         self.count == 0
     }
 
-    /// Bytes of the whole value: what a copy of it needs.
+    /// Returns the size of the whole value in bytes, which is the capacity that a copy needs.
     pub(crate) fn bytes(&self) -> usize {
         self.value.len()
     }
@@ -122,13 +123,13 @@ impl Packed {
         Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
     }
 
-    /// Fields with their values, scores with their members.
+    /// Iterates over pairs: field and value, or score and member.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
         let mut elements = self.iter();
         std::iter::from_fn(move || Some((elements.next()?, elements.next()?)))
     }
 
-    /// An element for a reply: shares the memory of the collection.
+    /// Returns `element` as `Bytes` for a reply, sharing the memory of the collection if possible.
     pub(crate) fn share(&self, element: &[u8]) -> Bytes {
         let (all, part) = (self.value.as_ptr_range(), element.as_ptr_range());
         if all.start <= part.start && part.end <= all.end {
@@ -139,7 +140,7 @@ impl Packed {
     }
 }
 
-/// The elements that are still to come.
+/// An iterator over the elements of a packed collection.
 #[derive(Debug, Clone)]
 pub(crate) struct Elements<'v> {
     rest: &'v [u8],
@@ -147,17 +148,18 @@ pub(crate) struct Elements<'v> {
 }
 
 impl<'v> Elements<'v> {
-    /// Those of a [`Run`].
+    /// Creates an iterator over `count` encoded elements, such as those of a [`Run`].
     pub(crate) fn new(encoded: &'v [u8], count: usize) -> Elements<'v> {
         Elements { rest: encoded, left: count }
     }
 
-    /// Those that are still to come, as they are encoded, for [`Packer::run`].
+    /// Returns the remaining elements in encoded form, for [`Packer::run`].
     pub(crate) fn rest(&self) -> Run<'v> {
         Run { bytes: self.rest, count: self.left }
     }
 
-    /// Those from here up to where `later`, a later state of the same iterator, stands.
+    /// Returns the elements from the current position up to that of `later`, a later state of the same
+    /// iterator.
     pub(crate) fn until(&self, later: &Elements<'v>) -> Run<'v> {
         let bytes = self.rest.len().saturating_sub(later.rest.len());
         let count = self.left.saturating_sub(later.left);
@@ -183,7 +185,7 @@ impl<'v> Iterator for Elements<'v> {
 
 impl ExactSizeIterator for Elements<'_> {}
 
-/// Elements that stand side by side, as they are encoded.
+/// Consecutive elements in encoded form.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Run<'v> {
     bytes: &'v [u8],
@@ -201,7 +203,7 @@ impl<'v> Run<'v> {
     }
 }
 
-/// The first element, and what stands behind it.
+/// Splits `bytes` into the first element and the remaining bytes.
 #[inline]
 fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = match bytes.split_first()? {
@@ -222,7 +224,7 @@ fn long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// Writes a packed collection into one buffer. What is over the limit is counted and not copied.
+/// Writes a packed collection into one buffer. Elements beyond the size limit are counted but not copied.
 #[derive(Debug)]
 pub(crate) struct Packer {
     value: Vec<u8>,
@@ -231,14 +233,15 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    /// Nothing yet. `bytes`: about how many the value will have; one more for each element than they have themselves is a good guess.
+    /// Creates an empty packer. `bytes` is the estimated size of the value; the total length of the elements
+    /// plus one byte for each is a good estimate.
     pub(crate) fn new(bytes: usize) -> Packer {
         let mut value = Vec::with_capacity(bytes.saturating_add(1).min(PACKED_BYTES_MAX));
         value.push(PACKED);
         Packer { value, count: 0, is_over: false }
     }
 
-    /// These elements.
+    /// Creates a packer that contains `elements`.
     pub(crate) fn of<'e>(elements: impl Iterator<Item = &'e [u8]> + Clone) -> Packer {
         let bytes = elements.clone().fold(0usize, |sum, each| sum.saturating_add(each.len() + 2));
         let mut all = Packer::new(bytes);
@@ -246,7 +249,7 @@ impl Packer {
         all
     }
 
-    /// All elements of a collection.
+    /// Creates a packer that contains all elements of a collection.
     pub(crate) fn copy(all: &Packed) -> Packer {
         let mut copy = Packer::new(all.bytes());
         copy.run(all.iter().rest());
@@ -267,7 +270,7 @@ impl Packer {
         self.count += 1;
     }
 
-    /// Adds elements of a collection that is there already.
+    /// Appends already encoded elements of an existing collection.
     pub(crate) fn run(&mut self, run: Run<'_>) {
         if self.makes_room(run.bytes.len()) {
             self.value.extend_from_slice(run.bytes);
@@ -275,7 +278,8 @@ impl Packer {
         self.count += run.count;
     }
 
-    /// Whether so many bytes more are within the limit. Once something was left out, all that follows is.
+    /// Returns whether `bytes` more bytes fit within the limit. Once an element has been omitted, all later
+    /// ones are omitted too.
     fn makes_room(&mut self, bytes: usize) -> bool {
         self.is_over |= self.value.len().saturating_add(bytes) > COPIED_BYTES_MAX;
         !self.is_over
@@ -296,12 +300,13 @@ impl Packer {
         Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
     }
 
-    /// Whether the collection is too large for one value. `width`: how many elements belong together.
+    /// Returns whether the collection is too large to be stored packed. `width` is the number of elements
+    /// that form one logical element, such as 2 for a field and its value.
     pub(crate) fn exceeds(&self, limits: PackedLimits, width: usize) -> bool {
         self.count > 0 && (self.value.len() > limits.bytes_max || self.count / width > limits.elements_max)
     }
 
-    /// The elements, however many bytes they have.
+    /// Converts the elements to a `Packed` without applying the size limit for stored values.
     pub(crate) fn into_packed(self, expires_at: Option<u64>) -> Result<Packed, ErrorReply> {
         if self.is_over {
             return Err(over(COPIED_BYTES_MAX));
@@ -385,7 +390,7 @@ mod tests {
         fn all_elements_come_back(elements in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20), cut: prop::sample::Index) {
             let packed = Packed::read(value(&elements.iter().map(Vec::as_slice).collect::<Vec<_>>()), None).unwrap();
             prop_assert!(packed.iter().eq(elements.iter().map(Vec::as_slice)));
-            // Taken apart anywhere and put together again.
+            // Split the elements at an arbitrary index and join them again.
             let begin = packed.iter();
             let mut here = begin.clone();
             here.by_ref().take(cut.index(elements.len() + 1)).for_each(drop);

@@ -1,4 +1,4 @@
-//! "Coming from Redis", made from the table.
+//! Generates the manual page "Coming from Redis" from the command table.
 
 use crate::spec::argument::Argument;
 use crate::spec::flags::Group;

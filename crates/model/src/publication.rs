@@ -16,10 +16,10 @@ const OVERHEAD_BYTES: u64 = 64;
 /// The content of an invalidation of all keys.
 const ANY: Bytes = Bytes::from_static(b"*");
 
-/// What goes before the name of the namespace in the content of an invalidation. Earlier releases name none.
+/// The prefix of the namespace's name in the content of an invalidation. Earlier releases send no namespace.
 const IN: &[u8] = b"in ";
 
-/// Begins the content of an invalidation that other nodes have received already.
+/// The prefix of the content of an invalidation that the other nodes have already received.
 const TOLD: &[u8] = b"told";
 
 /// The recipients of a message.
@@ -123,7 +123,7 @@ pub fn check_channel(name: &[u8]) -> Result<(), ErrorReply> {
 pub struct Publishing {
     /// The reply for the client.
     pub reply: Reply,
-    /// In the order of their publication.
+    /// The messages, in the order in which they are published.
     pub messages: Vec<Publication>,
 }
 

@@ -6,7 +6,8 @@ use crate::publication::{Publication, Publishing};
 use bytes::Bytes;
 use std::borrow::Cow;
 
-/// What a command answers. The server's writer turns it into RESP2 or RESP3; the notes say what becomes of the types that RESP2 lacks.
+/// The reply to a command. The server encodes it as RESP2 or RESP3; the variants describe how types that
+/// RESP2 lacks are represented.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// `+OK`.
@@ -17,31 +18,33 @@ pub enum Reply {
     Error(ErrorReply),
     /// A 64-bit integer.
     Integer(i64),
-    /// Bytes of any content.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// Nothing (RESP2: the nil bulk string).
+    /// Null (RESP2: the nil bulk string).
     Nil,
-    /// Nothing where an array is usual (RESP2: the nil array; RESP3 knows one null only).
+    /// Null in place of an array (RESP2: the nil array; RESP3 has only one kind of null).
     NilArray,
     /// An ordered sequence.
     Array(Vec<Reply>),
     /// Pairs (RESP2: a flat array).
     Map(Vec<(Reply, Reply)>),
-    /// Pairs of which the order counts, or the first part may come twice (RESP2: a flat array; RESP3: an array of arrays of two).
+    /// Pairs whose order matters, or whose first component may repeat (RESP2: a flat array; RESP3: an array
+    /// of two-element arrays).
     Pairs(Vec<(Reply, Reply)>),
-    /// Results by key (RESP2: an array of arrays of two; RESP3: a map).
+    /// Results by key (RESP2: an array of two-element arrays; RESP3: a map).
     ByKey(Vec<(Reply, Reply)>),
     /// A set (RESP2: an array).
     Set(Vec<Reply>),
-    /// An array, set or map of bulk strings that lie together, as a packed collection has them.
+    /// An array, set or map of bulk strings, stored contiguously as in a packed collection.
     Strings(Strings),
     /// A floating point number (RESP2: a bulk string).
     Double(f64),
-    /// A floating point number without a power of ten, as [`decimal_text`](crate::decimal_text) writes it (RESP2: a bulk string).
+    /// A floating-point number without an exponent, formatted by [`decimal_text`](crate::decimal_text)
+    /// (RESP2: a bulk string).
     Decimal(f64),
-    /// A truth value (RESP2: 1 or 0).
+    /// A boolean (RESP2: 1 or 0).
     Boolean(bool),
-    /// Text for people (RESP3: verbatim, format `txt`; RESP2: a bulk string).
+    /// Human-readable text (RESP3: verbatim, format `txt`; RESP2: a bulk string).
     Verbatim(String),
     /// A reply with messages that are published once the reply may be sent.
     Publishing(Box<Publishing>),
@@ -53,7 +56,7 @@ impl Reply {
         Reply::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
     }
 
-    /// A bulk string of a text that lives as long as the program.
+    /// Creates a bulk string from a static string, without a copy.
     pub fn text(text: &'static str) -> Reply {
         Reply::Bulk(Bytes::from_static(text.as_bytes()))
     }
@@ -63,18 +66,18 @@ impl Reply {
         Reply::Bulk(Bytes::from(version.to_string()))
     }
 
-    /// A number of things.
+    /// Creates an integer reply from a count.
     pub fn count(count: usize) -> Reply {
         Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// Some elements of a collection, without a copy.
+    /// Creates a reply from some elements of a collection, without a copy.
     pub(crate) fn strings(container: Container, all: &Packed, some: Run<'_>) -> Reply {
         let strings = Strings { encoded: all.share(some.bytes()), count: some.len() as u32, container };
         if strings.count == 0 { strings.unpack() } else { Reply::Strings(strings) }
     }
 
-    /// Bytes of the values in it.
+    /// Returns the total size of the values in the reply, in bytes.
     #[inline]
     pub fn value_bytes(&self) -> u64 {
         match self {
@@ -83,7 +86,8 @@ impl Reply {
         }
     }
 
-    /// The recursive part, by itself so that the items of an array cost no call each.
+    /// The recursive part of `value_bytes`. It is a separate function so that the non-recursive part can be
+    /// inlined for each item of an array.
     fn nested_bytes(&self) -> u64 {
         match self {
             Reply::Array(items) | Reply::Set(items) => items.iter().map(Reply::value_bytes).sum(),
@@ -114,18 +118,19 @@ impl Reply {
     }
 }
 
-/// What [`Strings`] stand for.
+/// The kind of reply that [`Strings`] represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Container {
     /// [`Reply::Array`].
     Array,
     /// [`Reply::Set`].
     Set,
-    /// [`Reply::Map`]: keys and values in turn.
+    /// [`Reply::Map`]: keys and values alternate.
     Map,
 }
 
-/// One or more strings in one piece of memory. A reply for each of them would cost nearly as much as the rest of its command.
+/// One or more strings in one contiguous buffer. Building a separate `Reply` for each string would cost
+/// nearly as much as the rest of the command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Strings {
     encoded: Bytes,
@@ -134,12 +139,12 @@ pub struct Strings {
 }
 
 impl Strings {
-    /// What they stand for.
+    /// Returns the kind of reply that the strings represent.
     pub fn container(&self) -> Container {
         self.container
     }
 
-    /// The number of its items; in a map, of its pairs.
+    /// Returns the number of items, or of pairs for a map.
     pub fn items(&self) -> usize {
         self.count as usize / if self.container == Container::Map { 2 } else { 1 }
     }
@@ -149,12 +154,13 @@ impl Strings {
         Elements::new(&self.encoded, self.count as usize)
     }
 
-    /// Their bytes, and a few more for each of 128 bytes or longer.
+    /// Returns the total size of the strings in bytes, overestimated by a few bytes for each string of 128
+    /// bytes or more.
     pub fn value_bytes(&self) -> u64 {
         self.encoded.len() as u64 - u64::from(self.count)
     }
 
-    /// One of its strings as a reply, without a copy.
+    /// Returns one of the strings as a reply, without a copy.
     ///
     /// # Panics
     /// If `string` is not from [`Strings::iter`].
@@ -162,7 +168,7 @@ impl Strings {
         Reply::Bulk(self.encoded.slice_ref(string))
     }
 
-    /// The reply that they stand for.
+    /// Converts the strings to the equivalent reply with one item per string.
     pub fn unpack(&self) -> Reply {
         let mut all = self.iter().map(|string| self.share(string));
         match self.container {
@@ -173,20 +179,20 @@ impl Strings {
     }
 }
 
-/// A longer string is cheaper to share than to copy.
+/// The maximum length of a string that is copied. Longer strings are cheaper to share.
 const COPIED_STRING_BYTES_MAX: usize = 256;
-/// What is copied for one array at most.
+/// The maximum number of bytes copied for one array.
 const COPIED_ARRAY_BYTES_MAX: usize = 256 * 1024;
 
-/// An array of strings that come one by one.
+/// A builder for an array reply whose strings are added one at a time.
 pub(crate) enum StringArray {
-    /// While they are short.
+    /// The strings are copied into one buffer, as long as they are short.
     Copied(Packer),
     Shared(Vec<Reply>),
 }
 
 impl StringArray {
-    /// For so many.
+    /// Creates a builder with capacity for about `count` strings.
     pub(crate) fn new(count: usize) -> StringArray {
         StringArray::Copied(Packer::new(count.saturating_mul(32).min(COPIED_ARRAY_BYTES_MAX)))
     }
@@ -260,7 +266,8 @@ mod tests {
         }
     }
 
-    /// Every command moves its reply several times, and the limit of a reply counts its items by this size.
+    /// The size matters: every command moves its reply several times, and the reply limit charges each item
+    /// by this size.
     #[test]
     fn a_reply_is_five_words_at_most() {
         assert!(size_of::<Reply>() <= 5 * size_of::<u64>());

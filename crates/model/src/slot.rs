@@ -1,14 +1,15 @@
-//! Hash slots, as the Redis Cluster specification cuts the keys: CRC16 (XMODEM) of the key or of its hash tag, modulo 16384.
+//! Hash slots as defined by the Redis Cluster specification: CRC16 (XMODEM) of the key or of its hash tag,
+//! modulo 16384.
 
 /// Number of hash slots.
 pub const SLOTS: u16 = 16_384;
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// Bytes that are folded in at once.
+/// The number of bytes processed per step.
 const STRIDE: usize = 8;
 
-/// `CRC16[k][byte]` is the checksum of `byte` with `k` zero bytes behind it.
+/// `CRC16[k][byte]` is the checksum of `byte` followed by `k` zero bytes.
 static CRC16: [[u16; 256]; STRIDE] = crc16_tables();
 
 const fn crc16_tables() -> [[u16; 256]; STRIDE] {
@@ -31,7 +32,8 @@ const fn crc16_tables() -> [[u16; 256]; STRIDE] {
     tables
 }
 
-/// CRC16, eight bytes at a time ("slicing", Kounavis and Berry 2005): a checksum is linear, so that of a stride is the sum of its bytes'.
+/// Computes CRC16 eight bytes at a time ("slicing", Kounavis and Berry 2005). A CRC is linear, so the
+/// checksum of a stride is the XOR of the checksums of its bytes.
 fn crc16(bytes: &[u8]) -> u16 {
     let [one, .., eighth] = &CRC16;
     let (strides, rest) = bytes.as_chunks::<STRIDE>();

@@ -1,4 +1,4 @@
-//! The one table of all commands.
+//! The table of all commands, and lookup by name.
 
 use crate::args::Args;
 use crate::command;
@@ -77,12 +77,13 @@ const fn flatten() -> [CommandSpec; count()] {
 
 static TABLE: [CommandSpec; count()] = flatten();
 
-/// Slots of the name index: a power of two, at least twice the number of commands, so that nearly every name sits in its own slot.
+/// The number of slots in the name index: a power of two and at least twice the number of commands, so that
+/// collisions are rare.
 const INDEX_SLOTS: usize = 1_024;
 const _: () = assert!(INDEX_SLOTS >= 2 * count() && count() < EMPTY as usize);
 const EMPTY: u16 = u16::MAX;
 
-/// Hash slot → place in the table; collisions go to the next free slot. Made by the compiler.
+/// A hash table from command names to indexes in `TABLE`, with linear probing. Built at compile time.
 static INDEX: [u16; INDEX_SLOTS] = index();
 
 const fn hash(name: &[u8]) -> usize {
@@ -116,15 +117,15 @@ pub fn table() -> &'static [CommandSpec] {
     &TABLE
 }
 
-/// Longest name in the table; anything longer is unknown without a look.
+/// An upper bound for the length of the names in the table. Longer names are rejected without a lookup.
 const NAME_BYTES_MAX: usize = 32;
 
-/// The command of this name, in whatever case; without an allocation.
+/// Looks up a command by name, ignoring case. Does not allocate.
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     TABLE.get(place(name)?)
 }
 
-/// The place in the [`table`] of the command of this name.
+/// Returns the index in the [`table`] of the command with this name.
 pub fn place(name: &[u8]) -> Option<usize> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -139,7 +140,8 @@ pub fn place(name: &[u8]) -> Option<usize> {
     }
 }
 
-/// The command that `args` call, subcommand and arity checked; else the error that Redis gives.
+/// Resolves `args` to a command or subcommand and checks the arity. On failure, returns the same error as
+/// Redis.
 pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
     let spec = lookup(args.name()).ok_or_else(|| unknown_command(args))?;
     if !matches!(spec.run, Run::Container) && spec.subcommands.is_empty() {
@@ -153,12 +155,13 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
     if sub.takes(args.len()) { Ok(sub) } else { Err(ErrorReply::wrong_arity(sub.name)) }
 }
 
-/// As [`resolve`], for what other nodes send: also the commands that only nodes use.
+/// Like [`resolve`], for commands forwarded by other nodes: also accepts the commands that are internal to
+/// the cluster.
 pub fn resolve_forwarded(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
     resolve(args).or_else(|error| command::script::bound(args).ok_or(error))
 }
 
-/// The command or subcommand (`config|get`) of this full name, in whatever case.
+/// Looks up a command or subcommand by its full name (`config|get`), ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|byte| *byte == b'|') {
         None => lookup(name),
@@ -166,7 +169,7 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// The subcommand `word` of a container, in whatever case.
+/// Looks up the subcommand `word` of a container, ignoring case.
 pub(crate) fn subcommand(spec: &CommandSpec, word: &[u8]) -> Option<&'static CommandSpec> {
     spec.subcommands.iter().find(|sub| {
         let own = sub.name.split_once('|').map_or(sub.name, |(_, own)| own);
@@ -174,7 +177,7 @@ pub(crate) fn subcommand(spec: &CommandSpec, word: &[u8]) -> Option<&'static Com
     })
 }
 
-/// Bytes of names and arguments that an error repeats at most.
+/// The maximum number of bytes of names and arguments that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
 fn quoted(word: &[u8], bytes_max: usize) -> String {

@@ -24,8 +24,9 @@ pub const TAG_STREAM: u8 = 5;
 /// The tag byte of a long string that is stored in pages.
 pub const TAG_PAGED: u8 = 7;
 
-/// Since when a record with this expiry is gone, if it is. A record exists throughout the
-/// millisecond in which it expires, so it never lives for less than its time to live.
+/// Returns the time since which a record with this expiry has been expired, or `None` if it still exists. A
+/// record exists throughout the millisecond in which it expires, so it never lives for less than its time to
+/// live.
 pub fn gone_since(expires_at: Option<u64>, now_ms: u64) -> Option<u64> {
     expires_at.filter(|last| *last < now_ms).map(|last| last + 1)
 }
@@ -62,7 +63,7 @@ pub enum Label {
     Stable,
     /// A write is in flight; this is the value before it.
     Old,
-    /// A write is in flight; this is the value it brings, which may yet be cancelled.
+    /// A write is in flight; this is its new value, which may still be cancelled.
     New,
     /// The leader was not asked; this was the state at most this many milliseconds ago.
     Stale(u64),
@@ -128,10 +129,12 @@ pub trait View {
         Ok(None)
     }
 
-    /// Notes that the reply rests on this time having passed, because a field of a hash expired then. For keys the view does so by itself.
+    /// Records that the reply depends on this time having passed, because a hash field expired then. For
+    /// expired keys, the view records this itself.
     fn note_expired(&self, _last_ms: u64) {}
 
-    /// The value of an element of an expanded collection, whose metadata entry was read before.
+    /// Returns the value of an element of an expanded collection. The collection's metadata entry must have
+    /// been read first.
     fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         Err(no_elements())
     }
@@ -139,34 +142,38 @@ pub trait View {
     /// A hint: one of the next commands will probably read and write this element.
     fn expect_write(&self, _key: &ElementKey<'_>) {}
 
-    /// Visits a range of elements, with the changes of the commands before. `each` gets what an element's key has behind its space, and the value; the
-    /// visit ends when it breaks. After [`Stop::WouldRead`] it may have been called already.
+    /// Visits a range of elements, including the changes of earlier commands. `each` receives the part of
+    /// each element's key after the space byte, and the value; it can end the visit by returning `Break`.
+    /// `each` may already have been called when [`Stop::WouldRead`] is returned.
     fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
         Err(no_elements())
     }
 
-    /// A part of this range that a command before has read, in the same buffer: elements there are had at once.
+    /// Returns the bounds of a subrange that an earlier command in the same input buffer has read. Its
+    /// elements are available without I/O.
     fn read_part(&self, _range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         None
     }
 
-    /// The tree key of a random member of a large set, with a short name, for a command that removes it; `None`: the command has to look for one. The view
-    /// may keep the others of a window for the commands that follow.
+    /// Returns the tree key of a random member of a large set, for a command that will remove it. Only
+    /// members with short names are returned. With `None`, the command has to find a member itself. The view
+    /// may cache the other members of the window for later commands.
     fn candidate(&self, _all: &ElementRange<'_>, _window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
         Ok(None)
     }
 
-    /// How far all elements of this range are read, on a thread that may wait.
+    /// Returns the progress of reading all elements of this range on a thread that may block.
     fn whole_read(&self, _all: &ElementRange<'_>) -> WholeRead {
         WholeRead::None
     }
 
-    /// Deleted elements that the commands have read across so far in ranges that are not by score.
+    /// Returns the number of deleted elements that commands have skipped so far while scanning ranges that
+    /// are not ordered by score.
     fn crossed(&self) -> u64 {
         0
     }
 
-    /// How many elements a range of members by score has.
+    /// Returns the number of elements in a range, such as members of a sorted set by score.
     fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
         let mut count = 0;
         self.elements(range, &mut |_, _| {
@@ -176,27 +183,32 @@ pub trait View {
         Ok(count)
     }
 
-    /// An element at or before the one of this rank in a range, which is all members of a sorted set by score; `None`: none is known.
+    /// Returns an element at or before `rank` in `range`, which covers all members of a sorted set by score.
+    /// Returns `None` if no such element is known.
     fn anchor(&self, _range: &ElementRange<'_>, _rank: u64) -> Result<Option<Anchor>, Stop> {
         Ok(None)
     }
 
-    /// Of every so many members of a large sorted set the view finds one by its rank; `None`: of none.
+    /// Returns `n` if the view can find every `n`th member of a large sorted set by its rank, or `None` if it
+    /// has no rank index.
     fn anchored_every(&self) -> Option<usize> {
         None
     }
 
-    /// Up to which size collections are packed; `None`: all are, up to [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX).
+    /// Returns the size limits for packed collections. With `None`, all collections are packed, up to
+    /// [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX).
     fn packed_limits(&self) -> Option<PackedLimits> {
         None
     }
 
-    /// How many new incarnations the commands before have asked for, whose effects are not settled yet.
+    /// Returns the number of incarnations requested by earlier commands whose effects have not been assigned
+    /// op ids yet.
     fn requested_incarnations(&self) -> u16 {
         0
     }
 
-    /// The number of the shard that a key is in. Keys of one shard can take over the elements of each other.
+    /// Returns the number of the shard that contains `key`. Elements can be transferred between keys of the
+    /// same shard.
     fn shard(&self, _key: &[u8]) -> u16 {
         0
     }
@@ -206,8 +218,8 @@ pub trait View {
         Label::Stable
     }
 
-    /// How often the key was used of late, as far as that is known: 0 for keys that others are used
-    /// more than.
+    /// Returns how often the key was accessed recently, as far as known. Returns 0 for keys that are not
+    /// among the most frequently accessed.
     fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
         Ok(0)
     }
@@ -230,18 +242,18 @@ fn no_elements() -> Stop {
     ErrorReply::new("ERR the elements of large collections can't be read here").into()
 }
 
-/// See [`View::whole_read`].
+/// The progress of reading a whole collection. See [`View::whole_read`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WholeRead {
-    /// Nothing of the collection is.
+    /// No part of the collection is being read.
     None,
-    /// A command waits for something of the collection, perhaps for them.
+    /// A command is waiting for a read of the collection, possibly of all its elements.
     Awaited,
-    /// They were read for this command, and have not changed since.
+    /// All elements were read for this command and have not changed since.
     Done,
 }
 
-/// Makes a random part of a set's members that is expected to have so many.
+/// A function that returns a random range of a set that is expected to contain the given number of members.
 pub type Window<'w, 'k> = &'w dyn Fn(usize) -> ElementRange<'k>;
 
 /// One execution of a script.
@@ -255,14 +267,15 @@ pub struct ScriptCall<'a> {
     pub args: &'a [&'a [u8]],
     /// Whether commands that write are refused.
     pub read_only: bool,
-    /// The rules that its commands obey, as the server wrote them; `None`: the caller has all rights.
+    /// The access rules for the script's commands, as serialized by the server. `None` if the caller has all
+    /// permissions.
     pub rules: Option<&'a [u8]>,
 }
 
 /// How a script is identified.
 #[derive(Debug, Clone, Copy)]
 pub enum ScriptName<'a> {
-    /// Its text.
+    /// The source text of the script.
     Text(&'a [u8]),
     /// The SHA-1 of its text, in hexadecimal digits, as the client sent it.
     Digest(&'a [u8]),
@@ -270,7 +283,7 @@ pub enum ScriptName<'a> {
     Function(&'a [u8]),
 }
 
-/// The name of the data type with this tag, as `TYPE` and `SCAN … TYPE` know it.
+/// Returns the name of the data type with this tag, as used by `TYPE` and `SCAN … TYPE`.
 pub fn type_name(tag: u8) -> &'static str {
     match tag {
         TAG_STRING | TAG_PAGED => "string",

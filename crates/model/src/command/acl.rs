@@ -1,4 +1,4 @@
-//! `ACL`: users and their rights. The server keeps them.
+//! `ACL`: users and their permissions. The server manages the users.
 
 use super::help;
 use crate::args::Args;
@@ -13,7 +13,7 @@ const ANY_TIME: Flags = Flags::LOADING.with(Flags::STALE);
 const QUIET: Flags = ANY_TIME.with(Flags::NOSCRIPT);
 const ADMIN: Flags = QUIET.with(Flags::ADMIN);
 
-/// Bytes of a name that an error repeats at most.
+/// The maximum number of bytes of a name that an error message quotes.
 const NAME_SHOWN_BYTES: usize = 128;
 
 const USER: Argument = Argument::string("username");

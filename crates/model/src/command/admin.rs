@@ -15,10 +15,10 @@ use crate::spec::{AnswerFn, CommandSpec, DataFn, Run, SessionCommand};
 const ANY_TIME: Flags = Flags::LOADING.with(Flags::STALE);
 const ADMIN: Flags = ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT);
 
-/// Estimated overhead of an entry besides key and value, in bytes.
-/// Elements that `MEMORY USAGE` looks at, as in Redis.
+/// The default number of elements that `MEMORY USAGE` samples, as in Redis.
 const SAMPLES_DEFAULT: usize = 5;
 
+/// The estimated overhead of an entry besides its key and value, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 40;
 
 const SECOND: &[KeySpec] = &[KeySpec::range(2, 2, RO)];

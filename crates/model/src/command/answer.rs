@@ -1,4 +1,4 @@
-//! `COMMAND …`, which answers from the command table.
+//! `COMMAND` and its subcommands, whose replies are derived from the command table.
 
 use crate::args::Args;
 use crate::catalogue;
@@ -56,7 +56,7 @@ pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect()))
 }
 
-/// The spec of the command in the words from 2 on, and these words.
+/// Resolves the command that begins at word 2, and returns its specification and its words.
 fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorReply> {
     let words = Args::new(args.from(2));
     let known = lookup(words.name()).is_some_and(|spec| {

@@ -1,4 +1,4 @@
-//! Strings as rows of bits: single ones, how many are set, where the first one is.
+//! Strings as bitmaps: `SETBIT`, `GETBIT`, `BITCOUNT` and `BITPOS`.
 
 use super::access::{RO_ACCESS, RW_ACCESS_UPDATE};
 use super::part::STRING_BYTES_MAX;
@@ -14,10 +14,11 @@ use crate::spec::{Available, CommandSpec, DataFn, Run};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// Bits of the longest string.
+/// The maximum length of a string in bits.
 pub(super) const STRING_BITS_MAX: u64 = 8 * STRING_BYTES_MAX as u64;
 
-/// A search looks at so many bits first, and at four times as many in each further step: they may have to be read from the disk.
+/// The number of bits that the first step of a search examines. Each further step examines four times as
+/// many. Searching in steps avoids needless disk reads.
 const SEARCHED_FIRST_BITS: u64 = 1 << 15;
 
 const START: Argument = Argument::integer("start");
@@ -71,17 +72,17 @@ pub(super) fn not_an_offset() -> ErrorReply {
     ErrorReply::new("ERR bit offset is not an integer or out of range")
 }
 
-/// The place of a bit; bit 0 is the highest of the first byte.
+/// Parses a bit offset. Bit 0 is the most significant bit of the first byte.
 fn offset(text: &[u8]) -> Result<u64, ErrorReply> {
     number::parse_u64(text).filter(|at| *at < STRING_BITS_MAX).ok_or_else(not_an_offset)
 }
 
-/// The byte that a bit is in.
+/// Returns the index of the byte that contains a bit.
 pub(super) fn byte_of(bit: u64) -> usize {
     usize::try_from(bit / 8).unwrap_or(usize::MAX)
 }
 
-/// The bit's place in its byte.
+/// Returns the mask of a bit within its byte.
 fn mask_of(bit: u64) -> u8 {
     0x80 >> (bit % 8)
 }
@@ -115,7 +116,7 @@ fn getbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(Reply::Integer(i64::from(is_set(&byte, at % 8))))
 }
 
-/// What a range is counted in.
+/// The unit of a range's indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Bytes,
@@ -132,8 +133,8 @@ impl Unit {
         }
     }
 
-    /// The bits from `start` to `end`, both included, of a value of so many bytes. Negative places count from the end, and what lies behind it
-    /// is left out; `None` if nothing remains.
+    /// Converts the inclusive indexes `start` and `end` to a range of bits, clamped to a value of `bytes`
+    /// bytes. Negative indexes count from the end. Returns `None` if the range is empty.
     fn range(self, bytes: usize, start: i64, end: i64) -> Option<Range<u64>> {
         let (units_each, bits_each) = if self == Unit::Bytes { (1, 8) } else { (8, 1) };
         let length = i64::try_from(bytes).ok()?.checked_mul(units_each)?;
@@ -156,7 +157,8 @@ fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     let text = context.text(args.at(1))?;
     let range = match asked {
         None => Unit::Bytes.range(text.length, 0, -1),
-        // Both may lie before the first byte, which is no reason to count that one.
+        // Both indexes may lie before the first byte and be clamped to it, but a reversed range must still
+        // count nothing.
         Some((start, end, _)) if start < 0 && end < 0 && start > end => None,
         Some((start, end, unit)) => unit.range(text.length, start, end),
     };
@@ -165,7 +167,7 @@ fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     Ok(Reply::Integer(count(&bytes, range)))
 }
 
-/// The bytes that some bits of a string are in, and where the bits are in these.
+/// Reads the bytes that contain a range of bits, and returns them with the range relative to them.
 fn bytes_with(
     context: &Context<'_, '_>,
     (key, text): (&[u8], &Text),
@@ -176,7 +178,7 @@ fn bytes_with(
     Ok((bytes, bits.start - before..bits.end - before))
 }
 
-/// How many bits of a range are set.
+/// Returns the number of set bits in a range.
 fn count(value: &[u8], range: Range<u64>) -> i64 {
     let last = range.end - 1;
     let bytes = value.get(byte_of(range.start)..=byte_of(last)).unwrap_or_default();
@@ -219,13 +221,13 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         }
         (left.start, step) = (part.end, step * 4);
     }
-    // Behind a value whose end the client did not name, there are clear bits.
+    // If the client gave no end, the value counts as padded with clear bits.
     Ok(Reply::Integer(if wanted || end.is_some() { -1 } else { 8 * i64::try_from(text.length).unwrap_or(0) }))
 }
 
-/// The first bit of a range that is as wanted.
+/// Returns the offset of the first bit in `range` that equals `wanted`.
 fn first(value: &[u8], wanted: bool, range: Range<u64>) -> Option<u64> {
-    // What a byte without such a bit looks like.
+    // The value of a byte that contains no matching bit.
     let without = if wanted { 0x00 } else { 0xff };
     let bytes = value.get(byte_of(range.start)..=byte_of(range.end - 1))?;
     let (head, tail) = bytes.split_first()?;

@@ -1,4 +1,4 @@
-//! Strings as rows of integers, each of 1 to 64 bits, at any bit.
+//! `BITFIELD`: strings as arrays of integers of 1 to 64 bits, at arbitrary bit offsets.
 
 use super::access::RO_ACCESS;
 use super::bit::{STRING_BITS_MAX, byte_of, not_an_offset};
@@ -52,12 +52,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.0.0", "Reads integers of any width at any bit of a value."),
 ];
 
-/// What becomes of a result that the encoding has no room for.
+/// The handling of a result that does not fit the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overflow {
-    /// The lowest bits remain.
+    /// Keep the low bits.
     Wrap,
-    /// The nearest integer that fits.
+    /// Clamp to the nearest representable integer.
     Saturate,
     /// Nothing is written.
     Fail,
@@ -86,14 +86,14 @@ impl Encoding {
         })
     }
 
-    /// The integer that these lowest bits stand for.
+    /// Decodes the integer in the low bits of `raw`.
     fn decode(self, raw: u64) -> i64 {
         let unused = 64 - self.bits;
         let high = raw << unused;
         if self.signed { high.cast_signed() >> unused } else { (high >> unused).cast_signed() }
     }
 
-    /// The integer to store for `exact`; `None` if there is none.
+    /// Returns the integer to store for the result `exact`, or `None` if it overflows and the mode is `Fail`.
     fn fit(self, exact: i128, overflow: Overflow) -> Option<i64> {
         let values = 1i128 << self.bits;
         let least = if self.signed { -values / 2 } else { 0 };
@@ -138,7 +138,7 @@ impl Operation {
         Ok(Operation { encoding, at, change: Change::None })
     }
 
-    /// The bit behind the last one that is written; 0 if none is.
+    /// Returns the offset after the last bit written, or 0 if the operation only reads.
     fn written_to(&self) -> u64 {
         if matches!(self.change, Change::None) { 0 } else { self.at + u64::from(self.encoding.bits) }
     }
@@ -160,12 +160,12 @@ impl Operation {
         }
     }
 
-    /// Bits of the window that lie behind the integer.
+    /// Returns the number of bits in the window after the integer.
     fn below(&self) -> u64 {
         8 * WINDOW_BYTES as u64 - self.at % 8 - u64::from(self.encoding.bits)
     }
 
-    /// Reads or changes the integer; true if `value` was written.
+    /// Reads or changes the integer. Returns the reply and whether `value` was written.
     fn run(&self, value: &mut [u8]) -> (Reply, bool) {
         let former = self.read(value);
         let (new, tells_new) = match self.change {
@@ -174,7 +174,7 @@ impl Operation {
                 (self.encoding.fit(i128::from(former) + i128::from(by), overflow), true)
             }
             Change::Set(to, overflow) => {
-                // Redis takes a negative integer for a large one where there is no sign.
+                // For unsigned encodings, Redis reinterprets a negative integer as a large positive one.
                 let exact =
                     if self.encoding.signed { i128::from(to) } else { i128::from(to.cast_unsigned()) };
                 (self.encoding.fit(exact, overflow), false)
@@ -186,7 +186,7 @@ impl Operation {
     }
 }
 
-/// Bytes that an integer of 64 bits can touch.
+/// The maximum number of bytes that a 64-bit integer can span.
 const WINDOW_BYTES: usize = 9;
 
 fn parse(args: Args<'_>) -> Result<Vec<Operation>, ErrorReply> {
@@ -237,7 +237,8 @@ fn bitfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
         return read(context, args.at(1), &operations);
     }
     let text = context.text(args.at(1))?;
-    // All that is read or written. As in Redis, a value grows to the last bit that is to be written, even if that fails.
+    // Compute the range of all bytes that are read or written. As in Redis, the value grows to the last bit
+    // to be written, even if that write fails.
     let written = byte_of(bits - 1) + 1;
     let start = operations.iter().map(|each| byte_of(each.at)).min().unwrap_or(0).min(written - 1);
     let read = operations.iter().map(|each| byte_of(each.at) + WINDOW_BYTES).max().unwrap_or(0);
@@ -268,7 +269,7 @@ fn read(context: &Context<'_, '_>, key: &[u8], operations: &[Operation]) -> Resu
         let window = context.text_part(key, &text, byte_of(each.at)..byte_of(each.at) + WINDOW_BYTES)?;
         Ok(Reply::Integer(Operation { at: each.at % 8, ..*each }.read(&window)))
     };
-    // All are tried: the view notes what it lacks, to be read together.
+    // Try all reads before checking for errors, so that the view can fetch the missing pages together.
     let replies: Vec<Result<_, Stop>> = operations.iter().map(read).collect();
     Ok(Reply::Array(replies.into_iter().collect::<Result<_, _>>()?))
 }

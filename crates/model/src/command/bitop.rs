@@ -1,4 +1,4 @@
-//! Strings, combined bit by bit.
+//! `BITOP`: bitwise operations on strings.
 
 use super::access::{OW_UPDATE, RO_ACCESS};
 use crate::args::Args;
@@ -33,7 +33,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("bitop", -4, Group::
         "Combines values bit by bit, the shorter ones filled up with zeros, and gives a key the result.",
     )];
 
-/// What becomes of the bits.
+/// A bitwise operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
     And,
@@ -83,14 +83,14 @@ fn bitop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     Ok(Reply::count(length))
 }
 
-/// Combines `value`, as if zeros followed it, into `result`, which is at least as long.
+/// Combines `value`, padded with zeros, into `result`, which is at least as long.
 fn fold_in(result: &mut [u8], value: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (head, tail) = result.split_at_mut(value.len().min(result.len()));
     head.iter_mut().zip(value).for_each(|(byte, other)| *byte = combine(*byte, *other));
     tail.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
 }
 
-/// A copy of `value`, with zero bytes behind it up to a length of `bytes`.
+/// Returns a copy of `value`, padded with zeros to a length of `bytes`.
 fn padded(value: &[u8], bytes: usize) -> BytesMut {
     let length = value.len().max(bytes);
     let mut whole = BytesMut::with_capacity(length);

@@ -1,5 +1,6 @@
-//! Commands that wait until a collection has elements, or a stream new entries. Evaluated, they never wait: the server
-//! evaluates them again when a key was written. So they wait neither in transactions nor in scripts.
+//! Blocking commands, which wait until a collection has elements or a stream has new entries. Evaluation
+//! itself never blocks: the server evaluates the command again when one of its keys is written. Consequently,
+//! these commands do not block in transactions or scripts.
 
 use super::timeout::timeout;
 use super::{list, sorted_set, stream};
@@ -10,17 +11,17 @@ use crate::spec::{CommandSpec, Run};
 use crate::view::{TAG_LIST, TAG_SORTED_SET, TAG_STREAM};
 use std::time::Duration;
 
-/// A call of a command that waits for elements.
+/// A parsed blocking command.
 #[derive(Debug, Clone, Copy)]
 pub struct BlockingCall<'r> {
     args: Args<'r>,
-    /// The keys that it gets elements from, in the order in which they are tried.
+    /// The keys that the command takes elements from, in the order in which they are tried.
     pub keys: &'r [&'r [u8]],
-    /// The type of collection that it waits for.
+    /// The type of collection that the command waits for.
     pub tag: u8,
-    /// How long it waits; `None`: without limit.
+    /// The timeout, or `None` to wait indefinitely.
     pub timeout: Option<Duration>,
-    /// Of `XREADGROUP`, the group and the consumer that it reads for.
+    /// The group and consumer, for `XREADGROUP`.
     pub reader: Option<[&'r [u8]; 2]>,
 }
 
@@ -36,7 +37,7 @@ impl<'r> BlockingCall<'r> {
         BlockingCall::is(spec) && (spec.group != Group::Stream || may_wait())
     }
 
-    /// Parses the arguments of such a command, with its errors.
+    /// Parses the arguments of a blocking command. Fails with the same errors as the command itself.
     pub fn parse(spec: &CommandSpec, args: Args<'r>) -> Result<BlockingCall<'r>, ErrorReply> {
         if spec.group == Group::Stream {
             let call = stream::ReadCall::parse(args, is_group(spec))?;
@@ -59,7 +60,7 @@ impl<'r> BlockingCall<'r> {
         Ok(BlockingCall { args, keys, tag, timeout, reader: None })
     }
 
-    /// The words of the same command for only one of several keys.
+    /// Returns the words of the same command, restricted to one of its keys.
     pub fn only(&self, key: &'r [u8]) -> Vec<&'r [u8]> {
         let args = self.args;
         if self.tag == TAG_STREAM {
@@ -76,7 +77,7 @@ impl<'r> BlockingCall<'r> {
         vec![args.name(), key, args.at(args.len() - 1)]
     }
 
-    /// The streams that are to be read from what is added from now on (`$`), each with the place of that word.
+    /// Returns the streams that are read from `$` (new entries only), each with the index of that word.
     pub fn last_ids(&self) -> Vec<(usize, &'r [u8])> {
         if self.tag != TAG_STREAM {
             return Vec::new();
@@ -86,7 +87,8 @@ impl<'r> BlockingCall<'r> {
         (ids..).zip(self.keys.iter().copied()).filter(is_last).collect()
     }
 
-    /// A command that notes that the consumer of an `XREADGROUP` reads this stream: a read that gets nothing, and may be repeated, writes nothing.
+    /// Returns a command that records that the consumer of an `XREADGROUP` is reading this stream. It is
+    /// needed because a blocking read that finds nothing may be retried, and therefore writes nothing.
     pub fn noting(&self, key: &'r [u8]) -> Option<[&'r [u8]; 6]> {
         let [group, consumer] = self.reader?;
         Some([b"XCLAIM", key, group, consumer, b"0", b"0-0"])

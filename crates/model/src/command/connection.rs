@@ -71,7 +71,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 const ON_OR_OFF: &[Argument] =
     &[Argument::one_of("enabled", &[Argument::word("on", "ON"), Argument::word("off", "OFF")])];
 
-/// Which connections `CLIENT KILL` closes.
+/// The filters of `CLIENT KILL`.
 const KILLED: &[Argument] = &[
     Argument::integer("client-id").token("ID").since("2.8.12"),
     Argument::one_of(

@@ -39,7 +39,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.6.0", "Adds to a number, which need not be whole; an absent key counts as 0."),
 ];
 
-/// Adds to the integer at the key; the time to live stays.
+/// Adds to the integer stored at `key`, preserving its time to live.
 fn add<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], increment: i64) -> Result<Reply, Stop> {
     let found = context.string(key)?;
     let current = found.as_ref().map_or(Ok(0), |record| number::integer(&record.value))?;

@@ -1,4 +1,4 @@
-//! The words of a command, looked for in a collection in one pass over it.
+//! Looks up several words of a command in a single pass over a collection.
 
 use crate::packed::{Packed, Packer};
 use smallvec::SmallVec;
@@ -7,11 +7,11 @@ use std::collections::HashMap;
 /// Words up to this number are compared one by one; above it they are hashed.
 const COMPARED_WORDS_MAX: usize = 16;
 
-/// Words, each once, in the order in which they came; and which of them were found.
+/// A set of distinct words in insertion order, which tracks the words that have been found.
 #[derive(Debug, Default)]
 pub(super) struct Distinct<'w> {
     words: SmallVec<[(&'w [u8], bool); 4]>,
-    /// Word → place in `words`; empty while there are few.
+    /// Maps each word to its index in `words`. Empty while there are few words.
     places: HashMap<&'w [u8], usize>,
     left: usize,
 }
@@ -25,7 +25,7 @@ impl<'w> Distinct<'w> {
         all
     }
 
-    /// Adds a word, unless it is there; answers with its place.
+    /// Adds a word unless it is already present, and returns its index.
     pub(super) fn insert(&mut self, word: &'w [u8]) -> usize {
         if let Some(place) = self.place(word) {
             return place;
@@ -42,7 +42,7 @@ impl<'w> Distinct<'w> {
         place
     }
 
-    /// The position of a word.
+    /// Returns the index of a word.
     pub(super) fn place(&self, word: &[u8]) -> Option<usize> {
         if self.words.len() > COMPARED_WORDS_MAX {
             return self.places.get(word).copied();
@@ -50,7 +50,8 @@ impl<'w> Distinct<'w> {
         self.words.iter().position(|(each, _)| *each == word)
     }
 
-    /// Notes that a word was found; its place, unless it is none of these or was found before.
+    /// Marks a word as found and returns its index. Returns `None` if it is not in the set or was already
+    /// found.
     pub(super) fn find(&mut self, word: &[u8]) -> Option<usize> {
         let place = self.place(word)?;
         let (_, is_found) = self.words.get_mut(place).filter(|(_, is_found)| !is_found)?;
@@ -74,15 +75,16 @@ impl<'w> Distinct<'w> {
         self.words.iter().map(|(word, _)| *word)
     }
 
-    /// The words that were not found, each with its place.
+    /// Returns the words that were not found, each with its index.
     pub(super) fn missing(&self) -> impl Iterator<Item = (usize, &'w [u8])> + Clone {
         let words = self.words.iter().enumerate();
         words.filter(|(_, (_, is_found))| !is_found).map(|(place, (word, _))| (place, *word))
     }
 }
 
-/// A collection without some of its elements, where `width` of them belong together (2 in a hash, the field first): `drops` is asked for the first of
-/// each. `None` if all elements stay.
+/// Returns a copy of a collection without the elements for which `drops` returns true, or `None` if none are
+/// dropped. Elements are handled in groups of `width` (2 for the field and value of a hash), and `drops`
+/// receives the first of each group.
 pub(super) fn without<'v>(
     all: &'v Packed,
     width: usize,

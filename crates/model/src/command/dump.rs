@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let Some(record) = context.whole_record(key)? else { return Ok(Reply::Nil) };
-    // Before there is a second copy of it.
+    // Check the limit before making a second copy of the value.
     context.room().take(record.value.len())?;
     let payload = match record.tag {
         TAG_STRING => save_string(&record.value),

@@ -6,20 +6,20 @@ use crate::number::parse_i64;
 use crate::packed::Packed;
 use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
 
-/// Bytes of the longest string that Redis keeps in one piece with its header.
+/// The maximum length of a string that Redis embeds in its object header (`embstr`).
 const EMBEDDED_BYTES_MAX: usize = 44;
-/// Bytes of the longest element of a collection in one piece.
+/// The maximum size of an element of a listpack-encoded collection, in bytes.
 const ELEMENT_BYTES_MAX: usize = 64;
-/// Fields of a hash in one piece.
+/// The maximum number of fields of a listpack-encoded hash.
 const FIELDS_MAX: usize = 512;
-/// Members of a set or sorted set in one piece.
+/// The maximum number of members of a listpack-encoded set or sorted set.
 const MEMBERS_MAX: usize = 128;
-/// Members of a set of integers.
+/// The maximum number of members of an intset.
 const INTEGERS_MAX: usize = 512;
-/// Bytes of a list in one piece.
+/// The maximum size of a listpack-encoded list, in bytes.
 const LIST_BYTES_MAX: usize = 8 * 1024;
 
-/// The encoding that Redis 7.2 has by default for a string.
+/// Returns the encoding that Redis 7.2 uses for a string by default.
 fn of_string(value: &[u8]) -> &'static str {
     match value.len() {
         _ if parse_i64(value).is_some() => "int",
@@ -28,7 +28,7 @@ fn of_string(value: &[u8]) -> &'static str {
     }
 }
 
-/// The encoding that Redis 7.2 has by default for a collection.
+/// Returns the encoding that Redis 7.2 uses for a collection by default.
 fn of_collection(all: &Packed, tag: u8) -> &'static str {
     let in_one = |size: usize, size_max: usize, otherwise: &'static str| {
         let fits = size <= size_max && all.iter().all(|element| element.len() <= ELEMENT_BYTES_MAX);
@@ -53,7 +53,7 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 TAG_HASH => (FIELDS_MAX, "hashtable"),
                 TAG_SET => (INTEGERS_MAX, "hashtable"),
                 TAG_SORTED_SET => (MEMBERS_MAX, "skiplist"),
-                // Each element takes a byte at least.
+                // The byte limit also bounds the element count, since each element takes at least one byte.
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
             if context.size(key, tag)?.0 > size_max {

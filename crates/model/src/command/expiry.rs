@@ -1,4 +1,4 @@
-//! When keys cease to exist: the commands, and the options of others.
+//! Key expiry: the `EXPIRE` and `TTL` commands, and the expiry options of other commands.
 
 use super::access::{RO_ACCESS, RW_UPDATE};
 use crate::args::Args;
@@ -98,14 +98,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("7.0.0", "Returns the Unix time, in milliseconds, at which a key ceases to exist."),
 ];
 
-/// In what a time is given.
+/// The unit of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
     Milliseconds,
 }
 
-/// What a command with an expiry option asks for; the times as they were sent.
+/// The expiry option of a command, with its time still unparsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expiration<'r> {
     /// No option: `SET` clears the time to live, `GETEX` leaves it.
@@ -121,7 +121,7 @@ pub(super) enum Expiration<'r> {
 }
 
 impl<'r> Expiration<'r> {
-    /// `EX`, `PX`, `EXAT` or `PXAT` in `word`, the time in the next of `words`.
+    /// Parses the option `word` (`EX`, `PX`, `EXAT` or `PXAT`), taking its time from `words`.
     pub(super) fn from_words(
         word: &[u8],
         words: &mut dyn Iterator<Item = &'r [u8]>,
@@ -137,7 +137,7 @@ impl<'r> Expiration<'r> {
         words.next().map(make).ok_or_else(ErrorReply::syntax)
     }
 
-    /// A further option after `self`: only the same one may be repeated, the last counts.
+    /// Combines `self` with a later option. Only the same option may be repeated, and the last one wins.
     pub(super) fn then(self, next: Expiration<'r>) -> Result<Expiration<'r>, ErrorReply> {
         let same = match (self, next) {
             (Expiration::Unchanged, _) => true,
@@ -163,7 +163,7 @@ impl<'r> Expiration<'r> {
         Ok(expiration)
     }
 
-    /// The absolute Unix milliseconds of `In` and `At`. `name`: what the error calls the command.
+    /// Converts `In` or `At` to absolute Unix milliseconds. `name` is the command name for error messages.
     pub(super) fn resolve(self, now_ms: u64, name: &str) -> Result<u64, ErrorReply> {
         match self {
             Expiration::In(unit, time) => positive(time, unit, Some(now_ms), name),
@@ -177,7 +177,8 @@ pub(super) fn invalid(name: &str) -> ErrorReply {
     ErrorReply::new(format!("ERR invalid expire time in '{name}' command"))
 }
 
-/// A time that must be positive, in `unit`, counted from `since_ms` (or absolute): as absolute Unix milliseconds.
+/// Parses a positive time in `unit` and returns it as absolute Unix milliseconds. The time is relative to
+/// `since_ms`, or absolute if that is `None`.
 pub(super) fn positive(
     time: &[u8],
     unit: Unit,
@@ -192,7 +193,7 @@ pub(super) fn positive(
     u64::try_from(at).map_err(|_| invalid(name))
 }
 
-/// A time in Unix milliseconds; `None`: it is out of range.
+/// Converts a time to absolute Unix milliseconds. Returns `None` on overflow.
 pub(super) fn absolute(time: i64, unit: Unit, since_ms: Option<u64>) -> Option<i64> {
     let time = match unit {
         Unit::Seconds => time.checked_mul(MS_PER_SECOND)?,
@@ -201,7 +202,7 @@ pub(super) fn absolute(time: i64, unit: Unit, since_ms: Option<u64>) -> Option<i
     time.checked_add(i64::try_from(since_ms.unwrap_or(0)).ok()?)
 }
 
-/// `NX`, `XX`, `GT`, `LT` behind an `EXPIRE`.
+/// The options `NX`, `XX`, `GT` and `LT` of `EXPIRE`.
 #[derive(Debug, Clone, Copy, Default)]
 struct Conditions {
     nx: bool,
@@ -237,7 +238,7 @@ impl Conditions {
         Ok(all)
     }
 
-    /// Whether they let a key that expires at `current` (`None`: never) expire at `wanted`.
+    /// Returns whether the conditions allow changing the expiry from `current` (`None`: never) to `wanted`.
     fn allow(self, current: Option<u64>, wanted: i64) -> bool {
         let current = current.map(|at| i64::try_from(at).unwrap_or(i64::MAX));
         match current {
@@ -301,7 +302,7 @@ fn persist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     Ok(Reply::Integer(i64::from(expires)))
 }
 
-/// −2 for an absent key, −1 for one that lives for ever, else what `told` computes from (expires at, now).
+/// Returns −2 for an absent key, −1 for a key without expiry, and otherwise `told(expires_at, now)`.
 fn lifetime(context: &Context<'_, '_>, key: &[u8], told: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
     Ok(Reply::Integer(match context.expiry(key)? {
         None => -2,

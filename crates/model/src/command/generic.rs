@@ -13,7 +13,7 @@ use crate::view::type_name;
 const SUM_OF_SHARDS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 const READ: Flags = Flags::READONLY.with(Flags::FAST);
 
-/// Fields of one hash that `REAP` frees at most.
+/// The maximum number of expired fields that `REAP` removes from one hash.
 const REAPED_FIELDS_MAX: usize = 1_000;
 
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {

@@ -1,4 +1,4 @@
-//! What `… HELP` answers.
+//! The replies to `HELP` subcommands.
 
 use crate::reply::Reply;
 use crate::spec::CommandSpec;

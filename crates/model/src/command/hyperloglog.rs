@@ -1,4 +1,4 @@
-//! HyperLogLogs: sets that are only counted, about.
+//! HyperLogLog commands, which estimate the number of distinct elements.
 
 use super::access::{RO_ACCESS, RW_ACCESS, RW_ACCESS_INSERT, RW_INSERT};
 use crate::args::Args;

@@ -1,4 +1,5 @@
-//! Commands over all keys of a namespace: their specs, and their options read for the node that runs them.
+//! Commands over all keys of a namespace: their specifications, and option parsing for the node that executes
+//! them.
 
 use crate::args::Args;
 use crate::error::ErrorReply;
@@ -68,29 +69,31 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     flush("flushall", Keyspace::FlushAll).docs("1.0.0", "Removes all keys of the namespaces 0 to 15."),
 ];
 
-/// Keys that `SCAN` looks at in one call unless `COUNT` says otherwise.
+/// The number of keys that one `SCAN` call examines if `COUNT` is not given.
 pub const SCAN_COUNT_DEFAULT: u64 = 10;
 
-/// The words of a `SCAN`.
+/// The parsed arguments of `SCAN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanOptions<'r> {
-    /// 0: from the start.
+    /// The cursor; 0 starts a new scan.
     pub cursor: u64,
-    /// Only keys that match this.
+    /// The pattern that keys must match.
     pub pattern: Option<&'r [u8]>,
-    /// About how many keys to look at; at least 1. The client may ask for any number: bound it.
+    /// The approximate number of keys to examine, at least 1. Clients may pass any number, so the caller must
+    /// bound it.
     pub count: u64,
-    /// Only keys of this data type.
+    /// The data type that keys must have.
     pub type_name: Option<&'r [u8]>,
 }
 
 impl<'r> ScanOptions<'r> {
-    /// Reads the words of a `SCAN`, whose arity is checked.
+    /// Parses the arguments of `SCAN`. The arity must already have been checked.
     pub fn parse(args: Args<'r>) -> Result<ScanOptions<'r>, ErrorReply> {
         ScanOptions::read(cursor(args.at(1))?, args.from(2), true)
     }
 
-    /// Reads the options of an `HSCAN` or its like: behind a key and a cursor, and without a type.
+    /// Parses the options of `HSCAN`, `SSCAN` or `ZSCAN`, which follow a key and a cursor and do not include
+    /// `TYPE`.
     pub(super) fn parse_inside(args: Args<'r>) -> Result<ScanOptions<'r>, ErrorReply> {
         ScanOptions::read(0, args.from(3), false)
     }
@@ -115,19 +118,20 @@ impl<'r> ScanOptions<'r> {
         Ok(options)
     }
 
-    /// Whether a key with a value of the type with this tag belongs into the reply.
+    /// Returns whether a key with the type `tag` passes the filters.
     pub fn wants(&self, key: &[u8], tag: u8) -> bool {
         self.pattern.is_none_or(|pattern| pattern_matches(pattern, key))
             && self.type_name.is_none_or(|name| type_name(tag).as_bytes().eq_ignore_ascii_case(name))
     }
 }
 
-/// Whether `KEYS` or `SCAN … MATCH` with this pattern lists `key`. Unlike other patterns `*` takes the empty key too.
+/// Returns whether `KEYS` or `SCAN … MATCH` with this pattern lists `key`. As a special case, the pattern `*`
+/// also matches the empty key.
 pub fn pattern_matches(pattern: &[u8], key: &[u8]) -> bool {
     pattern == b"*" || glob_match(pattern, key, Case::Exact)
 }
 
-/// Decimal digits; leading zeros do no harm.
+/// Parses a decimal cursor. Leading zeros are allowed.
 pub(super) fn cursor(text: &[u8]) -> Result<u64, ErrorReply> {
     let zeros = text.iter().take_while(|byte| **byte == b'0').count();
     let digits = text.get(zeros..).unwrap_or_default();

@@ -13,7 +13,8 @@ use crate::spec::{CommandSpec, Run};
 use crate::view::TAG_STRING;
 use bytes::Bytes;
 
-/// Pairs of bytes that are compared at most: the same as in Redis, which keeps four bytes for each in the room of the longest string.
+/// The maximum number of byte pairs to compare. It matches Redis, whose table uses four bytes per pair and
+/// must fit the maximum string size.
 const PAIRS_MAX: u64 = STRING_BYTES_MAX as u64 / 4;
 
 pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("lcs", -3, Group::String, Run::Data(lcs))
@@ -35,7 +36,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("lcs", -3, Group::St
 struct Options {
     length: bool,
     places: bool,
-    /// Shorter matches are left out.
+    /// The minimum length of a reported match.
     match_bytes_min: i64,
     match_lengths: bool,
 }
@@ -93,7 +94,7 @@ fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
     Ok(Reply::Bulk(Bytes::from(parts.collect::<Vec<_>>().concat())))
 }
 
-/// Bytes in a row that are equal in both strings.
+/// A run of consecutive bytes that are equal in both strings.
 #[derive(Debug, Clone, Copy)]
 struct Match {
     left: usize,
@@ -116,12 +117,13 @@ impl Match {
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// What the way back through the table of lengths needs: one bit for each pair of bytes, not the lengths.
+/// The dynamic-programming table, reduced to what backtracking needs: one bit per pair of bytes instead of a
+/// length.
 struct Table {
     /// Length of the longest common subsequence.
     length: usize,
-    /// For each byte of the left string a row with a bit for each byte of the right one: whether the subsequence is longer without the byte on
-    /// the left than without the one on the right.
+    /// One row per byte of the left string, with one bit per byte of the right string. A bit is set if
+    /// dropping the left byte gives a longer subsequence than dropping the right one.
     rows: Vec<u64>,
     words_each: usize,
 }
@@ -130,7 +132,8 @@ impl Table {
     fn new(left: &[u8], right: &[u8]) -> Table {
         let words_each = right.len().div_ceil(WORD_BITS);
         let mut rows = Vec::with_capacity(left.len() * words_each);
-        // Lengths for all of the left string so far, and the right one up to each byte.
+        // The subsequence lengths for the part of the left string processed so far and each prefix of the
+        // right string.
         let mut lengths = vec![0u32; right.len()];
         for byte in left {
             let (mut diagonal, mut before) = (0, 0);

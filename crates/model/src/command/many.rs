@@ -10,7 +10,7 @@ use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
 use crate::view::TAG_STRING;
 
-/// What a value has besides in a reply.
+/// The overhead of a value in a reply, in bytes.
 const LENGTH_BYTES: u64 = 5;
 
 const PAIRS: &[Argument] = &[Argument::block("data", &[KEY, VALUE]).multiple()];
@@ -60,7 +60,7 @@ fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     Ok(Reply::Array(values))
 }
 
-/// Keys with their values; an error if one is left over.
+/// Returns the pairs of key and value. Fails if a key has no value.
 fn pairs<'r>(args: Args<'r>, name: &str) -> Result<impl Iterator<Item = (&'r [u8], &'r [u8])>, ErrorReply> {
     if args.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity(name));

@@ -44,10 +44,10 @@ pub(crate) mod string;
 mod timeout;
 pub(crate) mod transaction;
 
-/// The Kvorum version that brought the commands that Redis has not.
+/// The Kvorum version that introduced the commands that Redis does not have.
 const OWN: &str = "0.1.0";
 
-/// What commands do with their keys, in the words of key specifications.
+/// The access flags of keys, as named in key specifications.
 mod access {
     pub(super) const RO: &[&str] = &["RO"];
     pub(super) const RO_ACCESS: &[&str] = &["RO", "access"];

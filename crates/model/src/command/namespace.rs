@@ -1,4 +1,5 @@
-//! Commands about namespaces, and about what a connection asks of them.
+//! `NAMESPACE`, which manages namespaces, and `CONSISTENCY`, which sets a connection's read mode and
+//! durability.
 
 use super::{OWN, help};
 use crate::args::Args;

@@ -1,4 +1,4 @@
-//! `NODE`: takes nodes out of a cluster, for a while or for good.
+//! `NODE`: drains nodes temporarily, or removes them from a cluster permanently.
 
 use super::{OWN, help};
 use crate::args::Args;

@@ -1,4 +1,4 @@
-//! `OBJECT`: how values are kept.
+//! `OBJECT`: information about how values are stored.
 
 use super::access::RO;
 use super::{encoding, help};
@@ -72,8 +72,9 @@ fn freq<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     Ok(Reply::Integer(logarithmic(context.accesses(args.at(2))?)))
 }
 
-/// What Redis' probabilistic counter shows after so many accesses, with its default settings: it begins at 5, and the step above 5 + n takes
-/// 10 n + 1 accesses on average, so that 5 n² − 4 n lead to 5 + n.
+/// Returns the expected value of Redis' probabilistic LFU counter after `accesses` accesses, with default
+/// settings. The counter starts at 5, and the step from 5 + n takes 10 n + 1 accesses on average, so 5 n² − 4
+/// n accesses lead to 5 + n.
 fn logarithmic(accesses: u64) -> i64 {
     match accesses.min(1_000_000) {
         0 => 0,
@@ -91,7 +92,7 @@ mod tests {
 
     #[test]
     fn the_scale_is_that_of_redis() {
-        // The table in the comments of redis.conf, for `lfu-log-factor 10`, is measured: 10, 18, 142, 255.
+        // For comparison, redis.conf lists these measured values for `lfu-log-factor 10`: 10, 18, 142, 255.
         let shown = [0, 1, 100, 1_000, 100_000, 1_000_000, u64::MAX].map(logarithmic);
         assert_eq!(shown, [0, 6, 9, 19, 146, 255, 255]);
     }

@@ -11,7 +11,7 @@ use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
 use std::ops::Range;
 
-/// Longest string that a command may make, in bytes: Redis' `proto-max-bulk-len`.
+/// The maximum length of a string that a command may create, in bytes: Redis' `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 const RANGE: &[Argument] = &[KEY, Argument::integer("start"), Argument::integer("end")];
@@ -74,7 +74,7 @@ fn append<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(Reply::count(length))
 }
 
-/// Puts bytes in place; true, as something has changed.
+/// Copies `bytes` into `place`. Always returns true, which reports the string as changed.
 fn write(place: &mut [u8], bytes: &[u8]) -> bool {
     place.iter_mut().zip(bytes).for_each(|(place, byte)| *place = *byte);
     true
@@ -91,7 +91,8 @@ fn getrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     Ok(Reply::Bulk(context.text_part(args.at(1), &text, bytes)?))
 }
 
-/// The bytes from `start` to `end`, both included, of so many; negative places count from the end.
+/// Converts the inclusive indexes `start` and `end` to a range within a string of `bytes` bytes. Negative
+/// indexes count from the end.
 fn part(bytes: usize, start: i64, end: i64) -> Range<usize> {
     let length = i64::try_from(bytes).unwrap_or(i64::MAX);
     if start < 0 && end < 0 && start > end {

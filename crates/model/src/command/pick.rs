@@ -1,4 +1,4 @@
-//! Random elements: what `SPOP`, `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER` have in common.
+//! Random selection, shared by `SPOP`, `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`.
 
 use crate::element::Part;
 use crate::error::ErrorReply;
@@ -8,21 +8,21 @@ use crate::room::Room;
 /// How many random elements a command asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Count {
-    /// So many different ones, or all if there are fewer.
+    /// This many distinct elements, or all if there are fewer.
     Different(usize),
-    /// So many, each chosen among all.
+    /// This many elements, chosen with replacement.
     Any(usize),
 }
 
 impl Count {
-    /// The elements of a large collection that such a choice is made among.
+    /// Returns the part of a large collection from which to choose.
     pub(super) fn part(self) -> Part<'static> {
         match self {
             Count::Different(count) | Count::Any(count) => Part::Random(count),
         }
     }
 
-    /// A count that says by its sign whether elements may come twice.
+    /// Parses a count. A negative count allows repeated elements.
     pub(super) fn parse(text: &[u8]) -> Result<Count, ErrorReply> {
         let count = number::integer(text)?;
         if count == i64::MIN {
@@ -35,7 +35,8 @@ impl Count {
     }
 }
 
-/// The words behind a key where elements are pairs: a count, and perhaps `option`, with which the reply has both parts of each.
+/// Parses the words after the key for a collection of pairs: a count, optionally followed by `option`, which
+/// requests both halves of each pair.
 pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, bool), ErrorReply> {
     let (count, options) = words.split_first().ok_or_else(ErrorReply::syntax)?;
     let wanted = Count::parse(count)?;
@@ -44,14 +45,15 @@ pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, b
         [word] if word.eq_ignore_ascii_case(option) => true,
         _ => return Err(ErrorReply::syntax()),
     };
-    // There would be twice as many words in the reply.
+    // The reply would have twice as many items, which must not overflow.
     if has_both && number::integer(count)?.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(ErrorReply::new("ERR value is out of range"));
     }
     Ok((wanted, has_both))
 }
 
-/// Chooses so many of a number of elements that pass one by one; each selection is as likely as every other.
+/// Selects a fixed number of elements from a sequence of known length in one pass. Every selection is equally
+/// likely.
 pub(super) struct Choice {
     random: fastrand::Rng,
     wanted: usize,
@@ -75,7 +77,8 @@ impl Choice {
     }
 }
 
-/// The elements that are wanted. Of those that come several times, each needs room in the reply, or a small collection could fill the memory.
+/// Chooses the requested elements. A selection with repeats is charged to `room` first; otherwise a small
+/// collection could exhaust memory.
 pub(super) fn chosen<T: Copy>(
     all: Vec<T>,
     wanted: Count,

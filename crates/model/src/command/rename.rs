@@ -1,4 +1,4 @@
-//! Keys that get the values of others.
+//! Commands that rename, copy or move keys.
 
 use super::access::{OW_INSERT, OW_UPDATE, RO_ACCESS, RW_ACCESS_DELETE, RW_ACCESS_UPDATE};
 use super::stream;
@@ -66,19 +66,21 @@ const COPY: CommandSpec = spec("copy", -3, copy)
     )
     .docs("6.2.0", "Gives another key the same value, with its time to live.");
 
-/// `COPY` with `DB`: it touches two namespaces, which one evaluation does not see.
+/// `COPY` with `DB`. It accesses two namespaces, whereas an evaluation sees only one.
 static COPY_TO_DATABASE: CommandSpec =
     CommandSpec { run: Run::Session(SessionCommand::CopyToDatabase), ..COPY };
 
-/// What a command is that names another database: one that the connection executes. `None`: it names none.
+/// Returns the specification to use instead of `spec` if the command names another database; the session
+/// executes such a command. Returns `None` otherwise.
 pub fn to_database(spec: &CommandSpec, args: Args<'_>) -> Option<&'static CommandSpec> {
     let names_one =
         spec.name == COPY.name && args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"DB"));
     names_one.then_some(&COPY_TO_DATABASE)
 }
 
-/// Gives `to` the value of `from`; answers whether `from` exists. `with_elements`: `from` loses those of an expanded collection, which costs the same
-/// however many they are.
+/// Copies the value of `from` to `to`, and returns whether `from` exists. If `with_elements` is set and both
+/// keys are in one shard, the elements of an expanded collection are transferred instead of copied, in
+/// constant time.
 fn give<'r>(
     context: &mut Context<'_, 'r>,
     from: &'r [u8],

@@ -1,4 +1,4 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` have in common.
+//! Code shared by `HSCAN`, `SSCAN` and `ZSCAN`.
 
 use super::keyspace::{ScanOptions, cursor};
 use crate::args::Args;
@@ -18,10 +18,10 @@ pub(super) const ARGUMENTS: &[Argument] = &[
 pub(super) const DIFFERS: &str =
     "A collection of up to 128 elements and 1,024 bytes comes with the first call, whatever `COUNT` says.";
 
-/// Elements that one call looks at most, whatever `COUNT` says.
+/// The maximum number of elements that one call examines, regardless of `COUNT`.
 const COUNT_MAX: u64 = 4_096;
 
-/// A cursor is one for Redis, which takes a sign, and nothing for 0.
+/// Parses a cursor as Redis does: a sign is allowed, and an empty cursor means 0.
 fn read_cursor(text: &[u8]) -> Result<u64, ErrorReply> {
     match text {
         [] => Ok(0),
@@ -29,7 +29,8 @@ fn read_cursor(text: &[u8]) -> Result<u64, ErrorReply> {
     }
 }
 
-/// Reads the words of an `HSCAN` or its like in the order in which Redis does, and makes the reply: `items` is asked for what belongs into it.
+/// Executes `HSCAN`, `SSCAN` or `ZSCAN`, validating the arguments in the same order as Redis. `items`
+/// produces the items of the reply.
 pub(super) fn scan(
     context: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -45,7 +46,7 @@ pub(super) fn scan(
             return Ok(Reply::Array(vec![Reply::bulk(next.to_string()), found]));
         }
     }
-    // Of one value, all calls return all elements, whatever the cursor is.
+    // For a packed collection, every call returns all elements, regardless of the cursor.
     let all = context.collection(args.at(1), tag)?;
     let found = if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args)?) };
     Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(found)]))

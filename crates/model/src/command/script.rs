@@ -124,7 +124,8 @@ fn evalsha_ro(context: &mut Context<'_, '_>, args: Args<'_>) -> Result<Reply, St
     run(context, args, ScriptName::Digest(args.at(1)), true)
 }
 
-/// Scripts and functions of users who have not all rights, as nodes execute them and send them to each other. Clients can't name these.
+/// The internal commands for scripts and functions of users with restricted permissions. Nodes execute these
+/// and forward them to each other; clients cannot call them.
 ///
 /// ```text
 /// name  rules of the caller  command  script or function  number of keys  keys  arguments
@@ -134,12 +135,13 @@ static BOUND: [CommandSpec; 2] = [
     runs("|script_ro", run_bound_ro).flags(READS).key_specs(&[KeySpec::counted(4, RO_ACCESS)]),
 ];
 
-/// The command behind these words, if it is one of [`BOUND`].
+/// Returns the command in [`BOUND`] that these words call, if any.
 pub(crate) fn bound(args: Args<'_>) -> Option<&'static CommandSpec> {
     BOUND.iter().find(|spec| spec.name.as_bytes() == args.name() && args.len() >= 5)
 }
 
-/// A command that runs a script, with the rules that bind its caller; `None` for any other command, and for one that has them already.
+/// Rewrites a command that runs a script so that it carries the access rules of its caller. Returns `None`
+/// for any other command, and for one that already carries rules.
 pub fn bound_to<'r>(
     rules: &'r [u8],
     spec: &'static CommandSpec,

@@ -85,7 +85,8 @@ impl<'r> SetOptions<'r> {
         condition && !self.get && !matches!(self.expiration, Expiration::Keep)
     }
 
-    /// When the key expires that is written without a look at what was there: never (`Some(None)`), or after `now_ms`. `None`: it is not written so.
+    /// Returns the expiry of an unconditional write that does not read the old value: `Some(None)` for no
+    /// expiry, or a time after `now_ms`. Returns `None` if the command is not such a write.
     pub(super) fn plain_expiry(&self, now_ms: u64) -> Option<Option<u64>> {
         if self.condition != Condition::Always || self.get {
             return None;

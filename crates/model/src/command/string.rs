@@ -114,10 +114,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.2.0", "Returns the value of a key and changes its time to live."),
 ];
 
-/// Whether a `SET` neither needs the key's state before it writes nor carries it on: what an available namespace can take. A version to
-/// compare with is fine: stale versions are detected there too.
+/// Returns whether a `SET` neither reads nor preserves any of the key's previous state, so that an available
+/// namespace can execute it. A version condition is allowed, because stale versions are detected there too.
 fn is_blind_set(args: Args<'_>) -> bool {
-    // Malformed options pass: the command itself answers with the error.
+    // Let malformed options pass: the command itself reports the error.
     SetOptions::parse(args).map_or(true, |options| options.is_blind())
 }
 
@@ -137,7 +137,8 @@ fn getv<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     Ok(Reply::Array(vec![value_or_nil(found), Reply::version(version), label]))
 }
 
-/// What a node by itself has of it: one node orders all writes of a key, so none are lost to others.
+/// `CONFLICTS` when evaluated on a single node, which orders all writes of a key, so that there are never any
+/// conflicts.
 fn conflicts<'r>(_: &mut Context<'_, 'r>, _: Args<'r>) -> Result<Reply, Stop> {
     Ok(Reply::Array(Vec::new()))
 }

@@ -1,4 +1,4 @@
-//! How long commands wait for elements, as their last or first argument says.
+//! The timeout argument of blocking commands, which is their first or last argument.
 
 use crate::error::ErrorReply;
 use crate::float::parse_rounded;
@@ -8,11 +8,11 @@ use std::time::Duration;
 /// The last argument of most of these commands, in seconds.
 pub(super) const TIMEOUT: Argument = Argument::new("timeout", ArgumentKind::Double);
 
-/// What differs from Redis.
+/// The note on how blocking commands differ from Redis.
 pub(super) const ORDER: &str =
     "Clients of one node are served in the order in which they came; see “Commands that wait” above.";
 
-/// How long a command waits; `None`: without limit.
+/// Parses a timeout in seconds. Returns `None` for 0, which means no limit.
 pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {
     let seconds =
         parse_rounded(word).ok_or_else(|| ErrorReply::new("ERR timeout is not a float or out of range"))?;
@@ -23,7 +23,7 @@ pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {
     if seconds * 1000.0 >= i64::MAX as f64 {
         return Err(ErrorReply::new("ERR timeout is out of range"));
     }
-    // Redis rounds up, so that a short timeout does not become an endless one.
+    // Round up as Redis does, so that a short timeout does not become infinite.
     Ok((seconds > 0.0).then(|| Duration::from_millis((seconds * 1000.0).ceil() as u64)))
 }
 

@@ -1,4 +1,4 @@
-//! Commands that hold others together.
+//! Transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
 use super::access::RO;
 use crate::spec::argument::KEYS;

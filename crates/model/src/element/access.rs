@@ -24,8 +24,8 @@ use crate::view::TAG_HASH;
 use bytes::Bytes;
 
 impl<'r> Context<'_, 'r> {
-    /// The expanded collection under a key, which must have the type with this tag; `None`: there is no such key. For types that are always
-    /// expanded.
+    /// Returns the expanded collection under `key`, which must have the type `tag`, or `None` if the key does
+    /// not exist. For types that are always expanded.
     pub(crate) fn expanded(&self, key: &[u8], tag: u8) -> Result<Option<Expanded>, Stop> {
         match self.record(key)? {
             None => Ok(None),
@@ -42,12 +42,13 @@ impl<'r> Context<'_, 'r> {
         self.view().element(key)
     }
 
-    /// Visits a range of elements. `each` gets what an element's key has behind its space, and the value; the visit ends when it breaks.
+    /// Visits a range of elements. `each` receives the part of each element's key after the space byte, and
+    /// the value; it can end the visit by returning `Break`.
     pub(crate) fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         self.view().elements(range, each)
     }
 
-    /// A new incarnation for a collection under this key, with its owner record.
+    /// Requests a new incarnation for a collection under `key` and writes its owner record.
     pub(crate) fn new_incarnation(&mut self, key: &'r [u8]) -> Result<Incarnation, Stop> {
         let before = self.view().requested_incarnations();
         let index = self.effects_mut().request_incarnation(before);
@@ -73,20 +74,22 @@ impl<'r> Context<'_, 'r> {
         self.change(key.owner, &key.tree_key, None);
     }
 
-    /// Writes the metadata entry of an expanded collection. With each change of its elements this must be done.
+    /// Writes the metadata entry of an expanded collection. This must accompany every change of its elements.
     pub(crate) fn put_expanded(&mut self, key: &'r [u8], tag: u8, all: &Expanded) {
         let has_field_times = tag == TAG_HASH && !all.state.is_empty();
         self.put_value(key, Value::Owned(all.value(has_field_times)), all.expires_at, tag);
     }
 
-    /// Declares all `count` elements of an incarnation garbage, in constant time. No metadata entry may name it any more.
+    /// Marks all `count` elements of an incarnation as garbage, in constant time. No metadata entry may refer
+    /// to the incarnation afterwards.
     pub(crate) fn purge(&mut self, key: &'r [u8], incarnation: Incarnation, count: u64) {
         self.mark(key, &entry(PURGE_KIND, incarnation), count, &[]);
         self.change(key, &entry(OWNER_KIND, incarnation), None);
     }
 
-    /// Declares the `count` elements of a space garbage whose keys have the rest `from` or a higher one, below `end` (`None`: all of these). Reads must
-    /// never enter this range again, except for elements that are written anew.
+    /// Marks `count` elements of a space as garbage: those whose key suffix is at least `from` and below
+    /// `end` (`None`: to the end of the space). Reads must never enter this range again, except for elements
+    /// that are written later.
     pub(crate) fn purge_range(
         &mut self,
         key: &'r [u8],

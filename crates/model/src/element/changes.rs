@@ -1,4 +1,4 @@
-//! Changes of elements, in the order of their keys, and what a reader sees of a range with them.
+//! Pending changes of elements, ordered by key, and range reads that merge them with the stored elements.
 
 use super::expanded::varint;
 use super::{
@@ -21,29 +21,30 @@ pub struct ElementChange<'r> {
     pub owner: Value<'r>,
     /// The new value; `None`: deleted.
     pub value: Option<Value<'r>>,
-    /// Whether the entry was there before these changes. Only to be relied on for members by score, of which each put adds one, and each deletion
-    /// removes one.
+    /// Whether the entry existed before these changes. Reliable only for the by-score entries of sorted sets,
+    /// where every put adds an entry and every deletion removes one.
     pub was_there: bool,
 }
 
-/// An element to begin with instead of the first one of a range: what its key has behind the space, and how many elements are before it.
+/// An element at which a scan can start instead of at the beginning of a range: the part of its key after the
+/// space byte, and the number of elements before it.
 pub type Anchor = (TreeKey, u64);
 
-/// Bytes of a shard's number.
+/// The size of a shard number in bytes.
 const SHARD_BYTES: usize = 2;
 
-/// Changes of entries, each tree key of a shard once; the last one wins. Shards count their items by themselves, so incarnations are unique in each, not
-/// among all.
+/// Changes of entries, at most one per shard and tree key; the last one wins. Each shard numbers its items
+/// independently, so incarnations are unique only within a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ElementChanges<'r> {
-    /// In the order of their keys, which begin with the number of the shard; empty while there are `many`.
+    /// The changes sorted by key, which begins with the shard number. Empty while `many` is in use.
     few: Vec<(TreeKey, ElementChange<'r>)>,
     many: BTreeMap<TreeKey, ElementChange<'r>>,
 }
 
 impl<'r> ElementChanges<'r> {
-    /// Adds a change in place of an earlier one. A purge marker also drops the earlier changes that it covers, as it would not cover them in the
-    /// tree: they have its version.
+    /// Adds a change, replacing an earlier one of the same key. A purge marker also drops the earlier changes
+    /// in its range: in the tree they would have the same version as the marker, so it would not cover them.
     pub(crate) fn set(&mut self, shard: u16, tree_key: &[u8], change: ElementChange<'r>) {
         if tree_key.first() == Some(&PURGE_KIND)
             && let Some(value) = &change.value
@@ -53,7 +54,8 @@ impl<'r> ElementChanges<'r> {
         self.insert(in_shard(shard, tree_key), change);
     }
 
-    /// Adds a change that is known to be later than no marker, or a marker that covers no earlier change.
+    /// Adds a change without dropping covered ones. If it is a purge marker, the caller must ensure that it
+    /// covers no earlier change.
     fn insert(&mut self, key: TreeKey, mut change: ElementChange<'r>) {
         if !self.many.is_empty() {
             if let Some(former) = self.many.get(&key) {
@@ -112,7 +114,7 @@ impl<'r> ElementChanges<'r> {
         self.all().map(|(key, change)| (tree_key(key), change))
     }
 
-    /// Those from `low` up to, but not including, `high`.
+    /// Returns the changes from `low` (inclusive) to `high` (exclusive).
     fn range(
         &self,
         low: &[u8],
@@ -123,7 +125,7 @@ impl<'r> ElementChanges<'r> {
         few.iter().map(|(key, change)| (key, change)).chain(self.many.range::<[u8], _>(between(low, high)))
     }
 
-    /// The changes of members by score in a sorted set, with their tree keys.
+    /// Returns the changes of the by-score entries of a sorted set, with their tree keys.
     pub fn by_score(
         &self,
         shard: u16,
@@ -132,7 +134,7 @@ impl<'r> ElementChanges<'r> {
         self.in_spaces(shard, incarnation, (Space::SCORES, Space::SCORES))
     }
 
-    /// The same of the pending entries of a stream.
+    /// Returns the changes of the pending entries of a stream, with their tree keys.
     pub fn pending(
         &self,
         shard: u16,
@@ -153,7 +155,7 @@ impl<'r> ElementChanges<'r> {
         found.into_iter().map(|(key, change)| (tree_key(key), change))
     }
 
-    /// How many elements a range of members by score has after these changes, where there were `before`.
+    /// Returns the number of by-score entries in `range` after these changes, given that there were `before`.
     pub fn count_after(&self, (shard, range): (u16, &ElementRange<'_>), before: u64) -> u64 {
         let (low, high) = range.bounds();
         if self.is_empty() || low >= high {
@@ -167,11 +169,11 @@ impl<'r> ElementChanges<'r> {
         })
     }
 
-    /// An element at or before the one of a rank in a range of members by score, as it is after these changes. `below` answers one as it was before
-    /// them.
+    /// Returns an element at or before `rank` in a range of by-score entries, after these changes. `below`
+    /// performs the same lookup on the state before the changes.
     ///
     /// # Errors
-    /// Those of `below`.
+    /// Returns the error of `below`.
     pub fn anchor_after(
         &self,
         (shard, range): (u16, &ElementRange<'_>),
@@ -180,7 +182,7 @@ impl<'r> ElementChanges<'r> {
     ) -> Result<Option<Anchor>, Stop> {
         let (low, high) = range.bounds();
         let (low, high) = (in_shard(shard, low), in_shard(shard, high));
-        // Each change moves it by one at most.
+        // Each change shifts the rank by at most one.
         let changed = if self.is_empty() { 0 } else { self.range(&low, &high).count() as u64 };
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
         let before = self.count_after((shard, &range.clone().before(&rest)), before);
@@ -208,7 +210,8 @@ impl<'r> ElementChanges<'r> {
         few.into_iter().chain(many)
     }
 
-    /// Puts other incarnations in place of those that were only asked for. `settle` gets the user key, too.
+    /// Replaces requested incarnations with the final ones that `settle` returns. `settle` also receives the
+    /// user key.
     pub(crate) fn settle(&mut self, settle: impl Fn(&[u8], Incarnation) -> Incarnation) {
         for (mut key, change) in self.take() {
             let requested = incarnation_of(tree_key(&key)).filter(|incarnation| incarnation.is_requested());
@@ -225,7 +228,7 @@ impl<'r> ElementChanges<'r> {
 
     /// Adds changes that were made on top of these.
     pub fn extend(&mut self, later: &ElementChanges<'r>) {
-        // Markers first: they cover only what was there before the later changes.
+        // Apply the purge markers first: they cover only changes made before `later`.
         for (key, change) in later.all() {
             if let (Some(&PURGE_KIND), Some(value)) = (tree_key(key).first(), &change.value) {
                 let shard = key.first_chunk().copied().map_or(0, u16::from_be_bytes);
@@ -246,7 +249,7 @@ impl<'r> ElementChanges<'r> {
     }
 }
 
-/// The key of a change: shards are apart.
+/// Prefixes a tree key with its shard number, which keeps the changes of different shards apart.
 fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
     let mut key = TreeKey::from_slice(&shard.to_be_bytes());
     key.extend_from_slice(tree_key);
@@ -257,7 +260,7 @@ fn tree_key(key: &[u8]) -> &[u8] {
     key.get(SHARD_BYTES..).unwrap_or_default()
 }
 
-/// The tree keys that a purge marker covers: from the first up to, but not including, the second. `value`: the marker's.
+/// Returns the half-open range of tree keys that a purge marker covers. `value` is the marker's value.
 pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
     let key = |rest: &[u8]| {
         let mut key = TreeKey::from_slice(&[ELEMENT_KIND]);
@@ -272,7 +275,7 @@ pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
     (low, high)
 }
 
-/// The first key behind all that begin with `prefix`.
+/// Returns the smallest key that is greater than all keys beginning with `prefix`.
 fn behind_prefix(mut prefix: TreeKey) -> TreeKey {
     while let Some(last) = prefix.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -283,15 +286,18 @@ fn behind_prefix(mut prefix: TreeKey) -> TreeKey {
     prefix
 }
 
-/// The bounds of a range in a map; an empty range where they are the wrong way round, which a map refuses.
+/// Returns bounds for a `BTreeMap` range. Reversed bounds become an empty range, because the map would panic
+/// on them.
 fn between<'k>(low: &'k [u8], high: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
     (Bound::Included(low), Bound::Excluded(high.max(low)))
 }
 
-/// How a range is visited: with what an element's key has behind its space, and the value.
+/// A visitor for a range of elements. It receives the part of each element's key after the space byte, and
+/// the value.
 pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 
-/// Visits a range in a shard as it is after `changes`. `below` visits the range that it is given as it was before them.
+/// Visits a range of a shard with `changes` applied. `below` visits the range passed to it in the state
+/// before the changes.
 pub fn merge_changes(
     (shard, range): (u16, &ElementRange<'_>),
     changes: &ElementChanges<'_>,
@@ -347,10 +353,10 @@ pub fn merge_changes(
     Ok(())
 }
 
-/// Passes on as many elements as are wanted.
+/// Forwards elements to a visitor, up to a limit.
 struct Visitor<'v> {
     each: Visit<'v>,
-    /// 0: the visit has ended.
+    /// The number of elements still wanted; 0 once the visit has ended.
     left: usize,
 }
 

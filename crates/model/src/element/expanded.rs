@@ -4,8 +4,8 @@
 //! value = 1 · incarnation 10 · number of elements, varint · state: what the type needs besides
 //! ```
 //!
-//! Of a hash with fields that expire by themselves there are ten bytes 255 before the number. Programs that know nothing of such fields read them as a
-//! number that is none, and refuse the hash: else they would show what is due.
+//! For a hash whose fields have their own expiry, ten bytes of 255 precede the count. Releases without field
+//! expiry read them as an invalid varint and reject the hash; otherwise they would return expired fields.
 
 use super::{INCARNATION_BYTES, Incarnation};
 use bytes::Bytes;
@@ -13,20 +13,21 @@ use bytes::Bytes;
 /// The encoding byte of expanded collections.
 pub(crate) const EXPANDED: u8 = 1;
 
-/// Stands before the number of elements of a hash with fields that expire by themselves.
+/// The marker that precedes the element count of a hash whose fields have their own expiry.
 const WITH_FIELD_TIMES: [u8; 10] = [u8::MAX; 10];
 
 const VARINT_BITS: u32 = 7;
 const MORE: u8 = 1 << VARINT_BITS;
 
-/// What the metadata entry of an expanded collection says.
+/// The decoded metadata entry of an expanded collection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expanded {
-    /// Under this id its elements are stored.
+    /// The id under which the elements are stored.
     pub(crate) incarnation: Incarnation,
-    /// Number of elements; fields and members each count once. A stream may have none.
+    /// The number of elements. A field with its value, or a member with its score, counts once. A stream may
+    /// be empty.
     pub(crate) count: u64,
-    /// What the type needs besides; empty for sets, sorted sets, and hashes whose fields don't expire by themselves.
+    /// Type-specific state. Empty for sets, sorted sets, and hashes without field expiry.
     pub(crate) state: Bytes,
     /// The last millisecond in which the key exists.
     pub(crate) expires_at: Option<u64>,
@@ -38,7 +39,7 @@ impl Expanded {
         value.first() == Some(&EXPANDED)
     }
 
-    /// The incarnation that a collection's value names, if it is expanded.
+    /// Returns the incarnation in a collection's value, if it is expanded.
     pub(crate) fn incarnation(value: &[u8]) -> Option<Incarnation> {
         Incarnation::read(value.strip_prefix(&[EXPANDED])?)
     }
@@ -52,10 +53,11 @@ impl Expanded {
         Some(Expanded { incarnation, count, state: value.slice_ref(state), expires_at })
     }
 
-    /// The value of the metadata entry. `has_field_times`: of a hash with fields that expire by themselves.
+    /// Encodes the metadata entry. `has_field_times` is set for a hash whose fields have their own expiry.
     pub(crate) fn value(&self, has_field_times: bool) -> Bytes {
         let times = if has_field_times { WITH_FIELD_TIMES.len() } else { 0 };
-        // Exactly: bytes that take over a vector with memory to spare ask for more.
+        // Reserve the exact length: converting a vector with spare capacity to `Bytes` needs another
+        // allocation.
         let length = 1 + INCARNATION_BYTES + times + varint_bytes(self.count) + self.state.len();
         let mut value = Vec::with_capacity(length);
         value.push(EXPANDED);
@@ -68,7 +70,8 @@ impl Expanded {
         value.into()
     }
 
-    /// The value with another incarnation in place of one whose op id was not known yet. `None`: it has none of these.
+    /// Returns `value` with its requested incarnation replaced by the result of `settle`. Returns `None` if
+    /// it contains no incarnation whose op id is still unknown.
     pub(crate) fn settled(value: &[u8], settle: impl FnOnce(Incarnation) -> Incarnation) -> Option<Bytes> {
         let rest = value.strip_prefix(&[EXPANDED])?;
         let incarnation = Incarnation::read(rest).filter(|incarnation| incarnation.is_requested())?;
@@ -77,7 +80,7 @@ impl Expanded {
     }
 }
 
-/// Adds a number: 7 bits a byte, the lowest first; all bytes but the last have the highest bit set.
+/// Appends a varint: 7 bits per byte, least significant first. All bytes but the last have the high bit set.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= u64::from(MORE) {
         out.push(low_byte(number) | MORE);
@@ -86,7 +89,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(low_byte(number));
 }
 
-/// How many bytes a number takes.
+/// Returns the encoded size of a varint in bytes.
 fn varint_bytes(number: u64) -> usize {
     (u64::BITS - number.leading_zeros()).div_ceil(VARINT_BITS).max(1) as usize
 }
@@ -96,7 +99,7 @@ fn low_byte(number: u64) -> u8 {
     low
 }
 
-/// The number at the start of `bytes`, and what is behind it.
+/// Decodes the varint at the start of `bytes` and returns it with the remaining bytes.
 pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0u64;
     for (at, byte) in (0u32..).zip(bytes) {

@@ -1,4 +1,5 @@
-//! Fields of hashes that expire by themselves. Such a hash is always expanded, and has two entries more for each of these fields:
+//! Expiry of individual hash fields. A hash with such fields is always expanded, and has two additional
+//! entries for each of them:
 //!
 //! ```text
 //! space   rest of the key              value
@@ -8,8 +9,9 @@
 //! state of the hash = time 8 before which no field is due · number of fields with a due time, varint · expiry of the key itself 8, or all bits set
 //! ```
 //!
-//! A field that is due is there no more for any command. Its entries, and its place in the number of fields, go with one of the next writes, or when
-//! the sweep comes by. If all fields have a due time, the metadata entry expires with the last of them: the state keeps what `TTL` tells.
+//! An expired ("due") field is invisible to all commands. Its entries are removed, and the field count is
+//! decremented, by one of the next writes or by the expiry sweep. If all fields have an expiry time, the
+//! metadata entry expires with the last of them; the state keeps the key's own expiry, which `TTL` reports.
 
 use super::members::{Members, Shape};
 use super::{ElementKey, ElementRange, Expanded, Incarnation, Space, merge_changes, name};
@@ -25,34 +27,34 @@ use std::ops::ControlFlow;
 
 const TIME_BYTES: usize = 8;
 
-/// The latest time at which Redis lets a field expire.
+/// The latest expiry time that Redis allows for a field.
 pub(crate) const FIELD_TIME_MAX: u64 = (1 << 46) - 1;
 
-/// The expiry of a key that has none.
+/// The stored expiry of a key that does not expire.
 const NEVER: u64 = u64::MAX;
 
-/// Fields that are due and go with a write, at most.
+/// The maximum number of expired fields that one write removes.
 const REMOVED_MAX: usize = 64;
 
-/// The due times of fields, by name.
+/// The expiry times of fields, by name.
 pub(crate) type DueTimes = HashMap<Vec<u8>, u64>;
 
-/// What a write makes of the due times of the fields that it leaves in a hash.
+/// How a write changes the expiry times of the fields that it stores in a hash.
 pub(crate) enum Due<'d> {
-    /// Fields that were there keep theirs.
+    /// Existing fields keep their expiry times.
     Kept,
-    /// None of these fields has one any more.
+    /// The expiry times of the fields are removed.
     Never,
-    /// Each gets this one; `None`: it keeps its own.
+    /// Each field gets the time that the function returns for it, or keeps its own if that is `None`.
     Each(&'d dyn Fn(&[u8]) -> Option<u64>),
 }
 
-/// What the metadata entry says of the due times.
+/// The summary of the field expiry times in the metadata entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FieldTimes {
-    /// No field is due before this time.
+    /// No field expires before this time.
     earliest: u64,
-    /// Number of fields that have one.
+    /// The number of fields with an expiry time.
     count: u64,
     /// When the key itself expires.
     key_expires_at: Option<u64>,
@@ -63,7 +65,7 @@ impl FieldTimes {
         FieldTimes { earliest: NEVER, count: 0, key_expires_at }
     }
 
-    /// `None`: it is damaged.
+    /// Decodes the state. Returns `None` if it is damaged.
     fn read(state: &[u8]) -> Option<FieldTimes> {
         let (earliest, rest) = state.split_first_chunk()?;
         let (count, rest) = varint(rest)?;
@@ -80,7 +82,8 @@ impl FieldTimes {
     }
 }
 
-/// The time before which no field is due, of a hash's value; `None`: its fields don't expire by themselves.
+/// Returns the time before which no field of the hash stored in `value` expires, or `None` if its fields have
+/// no expiry times.
 pub fn fields_due_from(value: &[u8]) -> Option<u64> {
     // Most values are strings or packed.
     if !Expanded::is(value) {
@@ -94,18 +97,18 @@ fn time(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// The due time in an entry of a field's name.
+/// Decodes the expiry time in a field's by-name entry.
 fn time_in(name: &[u8], stored: &Bytes) -> Option<u64> {
     time(name::split(name, stored)?.1)
 }
 
-/// The fields that are due at a time, in the order of their due times.
+/// Returns the range of the fields that have expired at `now_ms`, ordered by expiry time.
 fn due_range<'k>(key: &'k [u8], incarnation: Incarnation, now_ms: u64) -> ElementRange<'k> {
     ElementRange::all(key, incarnation, Space::DUE_FIELDS).before(&now_ms.to_be_bytes())
 }
 
 impl<'r> Context<'_, 'r> {
-    /// What is known of the due times in an expanded hash; `None`: there are none.
+    /// Returns the summary of the field expiry times of an expanded hash, or `None` if it has none.
     fn field_times(&self, key: &[u8], all: &Expanded) -> Result<Option<FieldTimes>, Stop> {
         if all.state.is_empty() {
             return Ok(None);
@@ -113,12 +116,12 @@ impl<'r> Context<'_, 'r> {
         FieldTimes::read(&all.state).map(Some).ok_or_else(|| damaged(key, "is damaged"))
     }
 
-    /// Whether an expanded hash may have fields that are due.
+    /// Returns whether an expanded hash may contain expired fields.
     fn may_have_due(&self, key: &[u8], all: &Expanded) -> Result<bool, Stop> {
         Ok(self.field_times(key, all)?.is_some_and(|times| times.earliest < self.now_ms()))
     }
 
-    /// Fields that are due and stored still, in the order of their due times: at most `limit`.
+    /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
     fn due_fields(
         &self,
         (key, incarnation): (&[u8], Incarnation),
@@ -141,7 +144,8 @@ impl<'r> Context<'_, 'r> {
         Ok(found)
     }
 
-    /// The names of fields that are stored and due, only those among `named` if there is that.
+    /// Returns the names of the fields that have expired but are still stored. If `named` is given, only
+    /// those fields are checked.
     pub(super) fn gone_fields(
         &self,
         members: &Members<'_>,
@@ -166,7 +170,7 @@ impl<'r> Context<'_, 'r> {
         Ok(due.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// How many of a hash's fields are stored and due.
+    /// Returns the number of fields of a hash that have expired but are still stored.
     pub(super) fn count_gone(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
         let (mut count, mut last) = (0, None);
         if tag == TAG_HASH && self.may_have_due(key, all)? {
@@ -180,7 +184,7 @@ impl<'r> Context<'_, 'r> {
         Ok(count)
     }
 
-    /// The due times of those of these fields that have one, due or not.
+    /// Returns the expiry times of those named fields that have one, whether or not it has passed.
     fn times_of<'n>(
         &self,
         members: &Members<'_>,
@@ -196,7 +200,7 @@ impl<'r> Context<'_, 'r> {
                     let at = time_in(name, &stored).ok_or_else(|| damaged(members.key, "is damaged"))?;
                     found.insert(name.to_vec(), at);
                 }
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -204,14 +208,14 @@ impl<'r> Context<'_, 'r> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// The due times of fields of a hash that was read.
+    /// Returns the expiry times of the named fields of a hash that the command has read.
     pub(crate) fn due_times(&self, key: &[u8], names: &[&[u8]]) -> Result<DueTimes, Stop> {
         let Some(all) = self.hash_with_times(key) else { return Ok(DueTimes::new()) };
         let members = Members { key, shape: Shape::Hash, incarnation: all.incarnation };
         self.times_of(&members, names.iter().copied())
     }
 
-    /// The due times of all fields of a hash that was read.
+    /// Returns the expiry times of all fields of a hash that the command has read.
     pub(crate) fn all_due_times(&self, key: &[u8]) -> Result<DueTimes, Stop> {
         let Some(all) = self.hash_with_times(key) else { return Ok(DueTimes::new()) };
         let (mut found, mut is_damaged) = (DueTimes::new(), false);
@@ -227,7 +231,8 @@ impl<'r> Context<'_, 'r> {
         if is_damaged { Err(damaged(key, "is damaged")) } else { Ok(found) }
     }
 
-    /// When a key expires, if it does: not with the last field of a hash. `None`: there is no such key.
+    /// Returns the key's own expiry, ignoring that a hash also expires with its last field. The outer `None`
+    /// means that the key does not exist.
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<Option<u64>>, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(None) };
         if meta.tag == TAG_HASH
@@ -240,7 +245,8 @@ impl<'r> Context<'_, 'r> {
         Ok(Some(meta.expires_at))
     }
 
-    /// Sets `key` to a hash, or stores what has become of the part that the command has read. Without fields there is none.
+    /// Sets `key` to a hash, or stores the changes to the part of it that the command has read. A hash
+    /// without fields is deleted.
     pub(crate) fn put_hash(
         &mut self,
         key: &'r [u8],
@@ -268,14 +274,15 @@ impl<'r> Context<'_, 'r> {
         hash.write(self, (&Packed::default(), &new), due, 0)
     }
 
-    /// Gives `to` a copy of a hash that was read, with the due times of its fields.
+    /// Copies a hash that the command has read to `to`, including the expiry times of its fields.
     pub(crate) fn copy_hash(&mut self, from: &[u8], to: &'r [u8], record: Record) -> Result<(), Stop> {
         let expires_at = self.expiry(from)?.flatten();
         let (fields, times) = (self.elements_of(from, record)?, self.all_due_times(from)?);
         self.put_hash(to, Packer::copy(&fields), expires_at, &Due::Each(&|name| times.get(name).copied()))
     }
 
-    /// Changes the expiry of the key of a hash, which may end earlier with its last field.
+    /// Changes the key expiry of a hash with field expiry times. The hash may still expire earlier, with its
+    /// last field.
     pub(crate) fn keep_hash(
         &mut self,
         key: &'r [u8],
@@ -287,7 +294,8 @@ impl<'r> Context<'_, 'r> {
         TimedHash::new((key, all.incarnation), all.count, times).save(self)
     }
 
-    /// Whether a hash that has expired and is still stored did so with its last field, and not because of the key's own time to live.
+    /// Returns whether a hash that has expired but is still stored expired with its last field, rather than
+    /// through the key's own time to live.
     pub(crate) fn has_ended_with_fields(&self, key: &[u8]) -> Result<bool, Stop> {
         let Some(record) = self.view().due_hash(key)? else { return Ok(false) };
         let Some(all) = Expanded::read(&record.value, record.expires_at) else { return Ok(false) };
@@ -295,7 +303,7 @@ impl<'r> Context<'_, 'r> {
         Ok(times.is_some_and(|times| times.key_expires_at.is_none_or(|own| all.expires_at < Some(own))))
     }
 
-    /// Removes fields that are due from what is stored of a hash: at most `limit`. Answers how many.
+    /// Removes up to `limit` expired fields from a stored hash. Returns the number removed.
     pub(crate) fn remove_due_fields(&mut self, key: &'r [u8], limit: usize) -> Result<usize, Stop> {
         if self.meta(key)?.is_none_or(|meta| meta.tag != TAG_HASH) || self.record(key)?.is_none() {
             return Ok(0);
@@ -311,10 +319,10 @@ impl<'r> Context<'_, 'r> {
     }
 }
 
-/// A hash under evaluation, some of whose fields have a due time or get one.
+/// A hash being written in which some fields have, or are given, an expiry time.
 struct TimedHash<'r> {
     members: Members<'r>,
-    /// Number of its fields, those included that are due and stored still.
+    /// The number of fields, including those that have expired but are still stored.
     count: u64,
     times: FieldTimes,
 }
@@ -324,7 +332,8 @@ impl<'r> TimedHash<'r> {
         TimedHash { members: Members { key, shape: Shape::Hash, incarnation }, count, times }
     }
 
-    /// Stores what has become of the part `old`, and removes up to `removed_max` fields that are due.
+    /// Stores the difference between the parts `old` and `new`, and removes up to `removed_max` expired
+    /// fields.
     fn write(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -344,7 +353,8 @@ impl<'r> TimedHash<'r> {
         for (name, value) in new.pairs() {
             let (before, mut at) = (former.remove(name), times.remove(name));
             if before.is_none() {
-                // One that was due is counted, and begins anew.
+                // An expired field that is still stored is already counted. Only its old expiry time must be
+                // removed.
                 match at.take() {
                     Some(due_at) => self.set_time(context, name, Some(due_at), None),
                     None => self.count += 1,
@@ -410,7 +420,7 @@ impl<'r> TimedHash<'r> {
         }
     }
 
-    /// The first due time, or the last one, as this command leaves them.
+    /// Returns the earliest expiry time, or the latest if `is_backward`, including this command's changes.
     fn first_time(&self, context: &Context<'_, 'r>, is_backward: bool) -> Result<u64, Stop> {
         let Members { key, incarnation, .. } = self.members;
         let range = ElementRange::all(key, incarnation, Space::DUE_FIELDS).limit(1);

@@ -1,4 +1,5 @@
-//! Hashes and sets that get elements. Those of an expanded one are written one by one: nothing else of it is read or put together.
+//! Adding elements to hashes and sets. In an expanded collection they are written individually, without
+//! reading or assembling the other elements.
 
 use super::members::{Members, Shape};
 use super::{Expanded, Part, name};
@@ -9,9 +10,10 @@ use crate::packed::Packed;
 
 /// A hash or set under a key.
 pub(crate) enum Growing<'k> {
-    /// One value; an absent collection is an empty one. Or the [part](Part) of a hash with fields that expire by themselves.
+    /// A collection in a single value; an absent one is empty. Also used for the [part](Part) of a hash whose
+    /// fields have their own expiry.
     Packed(Packed),
-    /// An entry for each element.
+    /// A collection with one entry per element.
     Long(LongMembers<'k>),
 }
 
@@ -23,7 +25,7 @@ pub(crate) struct LongMembers<'k> {
 }
 
 impl Context<'_, '_> {
-    /// The hash or set under a key, which is to get elements. `names`: of these.
+    /// Opens the hash or set under `key` for adding elements. `names` returns the names of the new elements.
     pub(crate) fn growing<'k, 'n>(
         &self,
         key: &'k [u8],
@@ -45,7 +47,8 @@ impl Context<'_, '_> {
 }
 
 impl<'r> LongMembers<'r> {
-    /// Gives elements their values, which are empty in a set; of several with one name the last counts. Answers how many are new.
+    /// Sets elements to their values, which are empty for a set. If a name repeats, the last value wins.
+    /// Returns the number of new elements.
     pub(crate) fn add(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -56,13 +59,13 @@ impl<'r> LongMembers<'r> {
         for (name, value) in new {
             let at = self.members.key_of(name);
             let value = name::value(name, Value::Borrowed(value));
-            // The view shows nothing of what this command has written.
+            // The view does not reflect this command's own writes.
             let is_written = context.changed_elements().get(shard, at.tree_key()).is_some();
             match context.element(&at) {
                 _ if is_written => {}
                 Ok(Some(before)) if before == value.as_slice() => continue,
                 Ok(before) => added += usize::from(before.is_none()),
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -71,7 +74,7 @@ impl<'r> LongMembers<'r> {
         if is_cold {
             return Err(Stop::WouldRead);
         }
-        // A set that has them all stays as it is.
+        // A set that already contains all the members is not written.
         if added > 0 || self.members.shape == Shape::Hash {
             self.all.count += added as u64;
             context.put_expanded(self.members.key, self.tag, &self.all);

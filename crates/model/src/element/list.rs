@@ -1,5 +1,6 @@
-//! Expanded lists. Each element has a position, counted from the middle of the range. Positions are consecutive, so that the rank of an element is its
-//! position less the first one, until an element is removed or inserted that has many others on both sides: then the list is [sparse](super::sparse).
+//! Expanded lists. Each element has a position, starting from the middle of the `u64` range. Positions are
+//! consecutive, so the rank of an element is its position minus the first position. Inserting or removing an
+//! element far from both ends makes the list [sparse](super::sparse).
 //!
 //! ```text
 //! state = 0 · position of the first element 8
@@ -22,19 +23,22 @@ const MIDDLE: u64 = 1 << 63;
 /// Positions are consecutive.
 const DENSE: u8 = 0;
 
-/// So many neighbours are deleted by one purge marker, fewer by a tombstone each.
+/// The minimum number of adjacent elements that are deleted with one purge marker. Fewer get a tombstone
+/// each.
 pub(super) const PURGED_MIN: usize = 128;
 
-/// So many neighbours are moved for an element that is removed or inserted, at most.
+/// The maximum number of adjacent elements that are moved to insert or remove one element.
 const MOVED_MAX: usize = 128;
 
-/// Of elements that are removed with fewer between them, the others are moved together, however many there are.
+/// If the removed elements are on average at most this far apart, the remaining ones are moved to close the
+/// gaps, however many there are.
 const CLOSE: usize = 32;
 
-/// A search looks at so many elements first, and at four times as many in each further step: they may have to be read from the disk.
+/// The number of elements that the first step of a search examines. Each further step examines four times as
+/// many. Searching in steps avoids needless disk reads.
 const SEARCHED_FIRST: usize = 256;
 
-/// The position that an element of this rank has in a new list.
+/// Returns the position of the element with this rank in a new list.
 pub(super) fn position(rank: u64) -> u64 {
     MIDDLE.wrapping_add(rank)
 }
@@ -48,9 +52,9 @@ pub(crate) enum End {
 
 /// A list in either encoding.
 pub(crate) enum List<'k> {
-    /// One value; an absent list is an empty one.
+    /// A list in a single value; an absent list is empty.
     Packed(Packed),
-    /// An entry for each element.
+    /// A list with one entry per element.
     Long(LongList<'k>),
 }
 
@@ -62,10 +66,10 @@ pub(crate) struct LongList<'k> {
     layout: Layout,
 }
 
-/// Where the elements of an expanded list are.
+/// The positions of the elements of an expanded list.
 #[derive(Debug, Clone)]
 enum Layout {
-    /// At consecutive positions from this one on.
+    /// Consecutive positions, starting at this one.
     Dense(u64),
     Sparse(Sparse),
 }
@@ -100,12 +104,12 @@ impl List<'_> {
 }
 
 impl<'k> LongList<'k> {
-    /// What the metadata entry of a list says, whose first element is there.
+    /// Encodes the metadata state of a dense list whose first element is at position `first`.
     pub(super) fn state(first: u64) -> Bytes {
         [&[DENSE][..], &first.to_be_bytes()].concat().into()
     }
 
-    /// The list that a metadata entry describes; `None`: it is damaged.
+    /// Decodes the list that a metadata entry describes. Returns `None` if the entry is damaged.
     pub(super) fn new(key: &'k [u8], all: Expanded) -> Option<LongList<'k>> {
         let layout = match all.state.split_first()? {
             (&DENSE, first) => Layout::Dense(u64::from_be_bytes(first.try_into().ok()?)),
@@ -125,8 +129,8 @@ impl<'k> LongList<'k> {
         Entries { key: self.key, incarnation: self.all.incarnation }
     }
 
-    /// Where the elements of some ranks are, of which there is at least one. The space may have others before and behind them, which a purge marker
-    /// covers.
+    /// Returns the key ranges that contain the elements of `ranks`, which must not be empty. The space may
+    /// contain other entries before and after them, which a purge marker covers.
     pub(super) fn places(
         &self,
         context: &Context<'_, '_>,
@@ -146,7 +150,7 @@ impl<'k> LongList<'k> {
         })
     }
 
-    /// The position of the element of a rank.
+    /// Returns the position of the element at `rank`.
     fn position(&self, context: &Context<'_, '_>, rank: usize) -> Result<u64, Stop> {
         match &self.layout {
             Layout::Dense(first) => Ok(first.wrapping_add(rank as u64)),
@@ -157,7 +161,7 @@ impl<'k> LongList<'k> {
         }
     }
 
-    /// The elements of some ranks, of which there is at least one, as a reply.
+    /// Returns the elements of `ranks`, which must not be empty, as a paged reply.
     pub(crate) fn tell(&self, context: &Context<'_, '_>, ranks: &Range<usize>) -> Result<LongReply, Stop> {
         let places = self.places(context, ranks)?;
         let (first, further) = places.split_first().ok_or_else(|| self.missing())?;
@@ -168,7 +172,7 @@ impl<'k> LongList<'k> {
         self.entries().has_lost()
     }
 
-    /// The element of a rank.
+    /// Returns the element at `rank`.
     pub(crate) fn get(&self, context: &Context<'_, '_>, rank: usize) -> Result<Bytes, Stop> {
         let position = self.position(context, rank)?;
         context.element(&self.entries().at(position))?.ok_or_else(|| self.missing())
@@ -179,14 +183,14 @@ impl<'k> LongList<'k> {
         self.get(context, if end == End::Left { 0 } else { self.len() - 1 })
     }
 
-    /// The elements of some ranks.
+    /// Returns the elements of `ranks`.
     pub(crate) fn range(&self, context: &Context<'_, '_>, ranks: Range<usize>) -> Result<Vec<Bytes>, Stop> {
         let mut found = Vec::with_capacity(ranks.len());
         self.visit(context, ranks, false, &mut |element| found.push(element.clone()))?;
         Ok(found)
     }
 
-    /// Shows the elements of some ranks.
+    /// Calls `each` for the elements of `ranks`.
     pub(crate) fn visit(
         &self,
         context: &Context<'_, '_>,
@@ -214,7 +218,7 @@ impl<'k> LongList<'k> {
                 ControlFlow::Continue(())
             });
             match found {
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => is_cold = true,
                 found => found?,
             }
@@ -225,8 +229,8 @@ impl<'k> LongList<'k> {
         if visited == ranks.len() { Ok(()) } else { Err(self.missing()) }
     }
 
-    /// The ranks of elements that equal `wanted`, in the order in which they are found: up to `enough` of them, among the first `length` elements or,
-    /// backwards, the last.
+    /// Returns the ranks of up to `enough` elements that equal `wanted`, in the order in which they are
+    /// found. Only the first `length` elements are searched, or the last `length` if `is_backward`.
     pub(crate) fn search(
         &self,
         context: &Context<'_, '_>,
@@ -252,7 +256,7 @@ impl<'k> LongList<'k> {
 }
 
 impl<'r> LongList<'r> {
-    /// Writes the metadata entry, as is due after each change.
+    /// Writes the metadata entry. This is required after every change.
     fn store(self, context: &mut Context<'_, 'r>) {
         if self.all.count == 0 {
             return context.delete(self.key);
@@ -265,7 +269,7 @@ impl<'r> LongList<'r> {
         context.put_expanded(self.key, TAG_LIST, &Expanded { state, ..self.all });
     }
 
-    /// Adds elements at one end, one after the other; answers the new length.
+    /// Pushes elements onto one end, one after the other. Returns the new length.
     pub(crate) fn push(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -333,7 +337,8 @@ impl<'r> LongList<'r> {
         Ok(element)
     }
 
-    /// Drops elements at one end. If none is left, the metadata entry goes, and with it all elements.
+    /// Removes `count` elements at one end. If none remain, no element is deleted here: deleting the metadata
+    /// entry purges them all.
     fn cut(&mut self, context: &mut Context<'_, 'r>, end: End, count: usize) -> Result<(), Stop> {
         let (entries, left) = (self.entries(), self.len() - count);
         let ranks = match end {
@@ -354,7 +359,8 @@ impl<'r> LongList<'r> {
             _ if count < PURGED_MIN => {
                 ranks.for_each(|rank| context.delete_element(&entries.at(first.wrapping_add(rank))));
             }
-            // Both reach to the end of the space, so that a later marker takes the place of an earlier one.
+            // Both markers extend to their end of the space, so that a later marker supersedes an earlier
+            // one.
             End::Left => {
                 context.purge_range(self.key, space, (&[], Some(&behind.to_be_bytes())), count as u64);
             }
@@ -387,7 +393,7 @@ impl<'r> LongList<'r> {
         Ok(())
     }
 
-    /// Puts these elements in place of all there are.
+    /// Replaces the contents of the list with `elements`.
     fn rewrite<'e>(
         self,
         context: &mut Context<'_, 'r>,
@@ -398,7 +404,7 @@ impl<'r> LongList<'r> {
         context.put_collection(self.key, TAG_LIST, all, self.all.expires_at)
     }
 
-    /// Replaces the element of a rank.
+    /// Replaces the element at `rank`.
     pub(crate) fn set(
         self,
         context: &mut Context<'_, 'r>,
@@ -411,7 +417,8 @@ impl<'r> LongList<'r> {
         Ok(())
     }
 
-    /// Inserts an element at a rank; answers the new length. Few elements of the shorter side are moved for it, or else the list becomes sparse.
+    /// Inserts an element at `rank` and returns the new length. If the shorter side has few elements, they
+    /// are moved to make room; otherwise the list becomes sparse.
     pub(crate) fn insert(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -448,7 +455,8 @@ impl<'r> LongList<'r> {
         Ok(length + 1)
     }
 
-    /// Removes the elements of these ranks, which are in ascending order. Few of the shorter side close the gaps, or else the list becomes sparse.
+    /// Removes the elements at `ranks`, which must be in ascending order. If the shorter side has few
+    /// elements, they are moved to close the gaps; otherwise the list becomes sparse.
     pub(crate) fn remove(mut self, context: &mut Context<'_, 'r>, ranks: &[usize]) -> Result<(), Stop> {
         let (Some(first), Some(last)) = (ranks.first(), ranks.last()) else { return Ok(()) };
         if ranks.len() == self.len() {
@@ -492,7 +500,7 @@ impl<'r> LongList<'r> {
 }
 
 impl Layout {
-    /// Of a list with so many elements.
+    /// Converts the layout of a list with `count` elements to the sparse form.
     fn into_sparse(self, count: u64) -> Sparse {
         match self {
             Layout::Dense(first) => Sparse::from_dense(first, count),

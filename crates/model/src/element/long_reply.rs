@@ -1,6 +1,7 @@
-//! Replies with the elements of one expanded collection, made page by page: however long such a reply is, only a page of it need be in memory.
+//! Replies with the elements of one expanded collection, produced page by page, so that only one page has to
+//! be in memory however long the reply is.
 //!
-//! The caller gives all pages views of the same state, else they would not fit together.
+//! The caller must pass a view of the same state for every page; otherwise the pages would be inconsistent.
 
 use super::members::{Members, Shape};
 use super::name::{HASH_BYTES, NAME_BYTES_MAX, SCORE_BYTES, score, split};
@@ -17,16 +18,17 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// How the reply of a command that reads one collection is made page by page. `None`: it is to be evaluated as a whole, because it reads no expanded
-/// collection, or does more than read it.
+/// Prepares the paged reply of a command that reads one collection. Returns `None` if the command must be
+/// evaluated normally, because it reads no expanded collection or does more than read it.
 pub type LongReplyFn = for<'r> fn(&Context<'_, 'r>, Args<'r>) -> Result<Option<LongReply>, Stop>;
 
-/// Members in front of a reply are passed one by one, if they are no more than this.
+/// Members that precede the reply are skipped one by one if there are at most this many.
 const PASSED_MIN: usize = 10_000;
-/// Or no more than so many times what the reply has: for a few members deep inside of a sorted set there is the rank index.
+/// Members are also skipped one by one if there are at most this many per member in the reply. For a few
+/// members deep inside a sorted set, the rank index is used instead.
 const PASSED_PER_TOLD: usize = 16;
 
-/// What a reply has of each element.
+/// The parts of each element that a reply contains.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Told {
     /// Members of a set.
@@ -41,25 +43,26 @@ pub(crate) enum Told {
     Sorted {
         has_scores: bool,
     },
-    /// What this makes of the rest of an element's key and of its value; `None`: it is damaged.
+    /// The result of this function for each element's key suffix and value. It returns `None` for a damaged
+    /// element.
     Each(fn(&[u8], &Bytes) -> Option<Reply>),
 }
 
-/// The reply of a command that reads one expanded collection, as far as it is to come.
+/// The remainder of the reply to a command that reads one expanded collection.
 #[derive(Debug, Clone)]
 pub struct LongReply {
     key: Vec<u8>,
-    /// The tree keys between which the rest of its elements are.
+    /// The bounds of the tree keys that remain to be read in the current range.
     low: TreeKey,
     high: TreeKey,
-    /// Where elements are that follow those, in the same way.
+    /// The bounds of the ranges that follow the current one.
     further: VecDeque<(TreeKey, TreeKey)>,
     is_backward: bool,
     told: Told,
-    /// Elements in front that are left out.
+    /// The number of leading elements still to skip.
     passed: usize,
     left: usize,
-    /// Set for a hash that has fields which are due.
+    /// The metadata of the hash, if it contains expired fields.
     timed: Option<Expanded>,
 }
 
@@ -68,7 +71,8 @@ fn size(count: u64) -> usize {
 }
 
 impl Context<'_, '_> {
-    /// All that an expanded hash or set has; `None`: it is no such thing.
+    /// Prepares a reply with all elements of an expanded hash or set. Returns `None` if the key holds no such
+    /// collection.
     pub(crate) fn tell_all(&self, key: &[u8], tag: u8, told: Told) -> Result<Option<LongReply>, Stop> {
         let found = self.record(key)?.filter(|record| record.tag == tag);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
@@ -79,7 +83,8 @@ impl Context<'_, '_> {
         Ok(Some(LongReply { timed: (due > 0).then_some(all), ..reply }))
     }
 
-    /// A part of an expanded sorted set; `None`: it is none, or the part is better found otherwise.
+    /// Prepares a reply with a part of an expanded sorted set. Returns `None` if the key holds no such set,
+    /// or if normal evaluation finds the part more efficiently.
     pub(crate) fn tell_part(
         &self,
         key: &[u8],
@@ -119,20 +124,20 @@ impl Context<'_, '_> {
 }
 
 impl LongReply {
-    /// The first `left` elements of a range.
+    /// Creates a reply with the first `left` elements of `range`.
     pub(crate) fn new(range: &ElementRange<'_>, told: Told, left: usize) -> LongReply {
         let ElementRange { owner, low, high, is_backward, .. } = range.clone();
         let (key, further) = (owner.to_vec(), VecDeque::new());
         LongReply { key, low, high, further, is_backward, told, passed: 0, left, timed: None }
     }
 
-    /// All elements of a range, and of others behind it.
+    /// Appends further ranges, which are read after the first one.
     pub(crate) fn with_further(self, further: &[ElementRange<'_>]) -> LongReply {
         let further = further.iter().map(|range| (range.low.clone(), range.high.clone()));
         LongReply { further: further.collect(), ..self }
     }
 
-    /// What a command answers.
+    /// Begins the paged reply to a command. Returns `None` if the command must be evaluated normally.
     pub fn begin(
         tell: LongReplyFn,
         args: Args<'_>,
@@ -142,13 +147,14 @@ impl LongReply {
         tell(&Context::reading(view, now_ms, &mut Effects::new()), args)
     }
 
-    /// How many elements are to come; pairs count once.
+    /// Returns the number of remaining elements. Pairs count once.
     pub fn left(&self) -> usize {
         self.left
     }
 
-    /// The next elements, as an array, a set or a map of these alone: about `bytes_max` bytes of them, or one that is longer. There may be none in
-    /// it although some are to come. `view` and `now_ms` are those that it began with.
+    /// Returns the next page as an array, set or map: about `bytes_max` bytes of elements, or a single larger
+    /// element. A page may be empty although elements remain. `view` and `now_ms` must be those with which
+    /// the reply began.
     pub fn next(&mut self, view: &dyn View, now_ms: u64, bytes_max: u64) -> Result<Reply, Stop> {
         let (mut found, mut bytes) = self.read(view, bytes_max)?;
         while bytes < bytes_max
@@ -170,12 +176,12 @@ impl LongReply {
         Ok(page)
     }
 
-    /// Reads the next entries of the range, each with the rest of its key, and goes behind them. Answers their bytes, too: fewer than `bytes_max` if the
-    /// range has no others.
+    /// Reads the next entries of the current range, as key suffix and value, and advances past them. Also
+    /// returns their size in bytes, which is below `bytes_max` if the range is exhausted.
     fn read(&mut self, view: &dyn View, bytes_max: u64) -> Result<(Vec<(Bytes, Bytes)>, u64), Stop> {
         let (mut found, mut bytes, mut last) = (Vec::new(), 0, Vec::new());
         let reply_bytes_max = view.reply_bytes_max();
-        // Fields that are due do not count.
+        // Expired fields are stored but not counted in `left`.
         let most = if self.timed.is_some() { usize::MAX } else { self.left };
         let (passed, is_sorted) = (&mut self.passed, matches!(self.told, Told::Sorted { .. }));
         let mut range = ElementRange {
@@ -236,7 +242,7 @@ impl LongReply {
         })
     }
 
-    /// Leaves out fields that are due.
+    /// Removes expired fields from `fields`.
     fn leave_out_due(
         &self,
         view: &dyn View,
@@ -260,7 +266,7 @@ impl LongReply {
         };
         let mut all: Vec<([u8; SCORE_BYTES], Bytes)> = found.iter().map(named).collect::<Option<_>>()?;
         if all.iter().any(|(_, name)| name.len() > NAME_BYTES_MAX) {
-            // Keys have only the beginning of long names.
+            // Keys contain only a prefix of long names, so key order may differ from name order.
             all.sort_unstable();
             if self.is_backward {
                 all.reverse();
@@ -276,7 +282,7 @@ impl LongReply {
     }
 }
 
-/// How many elements a page has.
+/// Returns the number of elements in a page.
 fn length(page: &Reply) -> usize {
     match page {
         Reply::Array(all) | Reply::Set(all) => all.len(),
@@ -285,7 +291,8 @@ fn length(page: &Reply) -> usize {
     }
 }
 
-/// The name and value in an entry, whose key has `before` bytes in front of the name. Neither is copied.
+/// Returns the name and value of an entry, without copying. `before` is the number of bytes that precede the
+/// name in `rest`.
 fn named(rest: &Bytes, stored: &Bytes, before: usize) -> Option<(Bytes, Bytes)> {
     let in_key = rest.get(before..)?;
     let (name, value) = split(in_key, stored)?;
@@ -293,7 +300,8 @@ fn named(rest: &Bytes, stored: &Bytes, before: usize) -> Option<(Bytes, Bytes)> 
     Some((name, stored.slice_ref(value)))
 }
 
-/// Whether two members have the same score, and names so long and so much alike that their keys do not tell their order: then one page has both.
+/// Returns whether two members have the same score and long names with the same prefix, so that their keys do
+/// not determine their order. Such members must be in the same page.
 fn begin_alike(one: &[u8], other: &[u8]) -> bool {
     const TOLD: usize = SCORE_BYTES + NAME_BYTES_MAX;
     one.len() > TOLD && other.len() > TOLD && one.get(..TOLD) == other.get(..TOLD)

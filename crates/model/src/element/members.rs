@@ -1,4 +1,5 @@
-//! Expanded hashes, sets and sorted sets: which entries an element has, and what it is in a packed collection.
+//! The mapping between the elements of hashes, sets and sorted sets in packed form and their entries in
+//! expanded form.
 
 use super::{ElementKey, ElementRange, Incarnation, Space, name};
 use crate::context::Context;
@@ -8,7 +9,7 @@ use crate::packed::{Packed, Packer};
 use crate::view::{TAG_HASH, TAG_SET, TAG_SORTED_SET};
 use bytes::Bytes;
 
-/// A name with its value: that of a field, the packed score of a member, or nothing.
+/// A name and its value: a field's value, the packed score of a sorted set's member, or empty for a set.
 pub(super) type Member = (Vec<u8>, Vec<u8>);
 
 /// A type whose elements have names.
@@ -30,7 +31,7 @@ impl Shape {
         }
     }
 
-    /// How many elements of a packed collection one name has.
+    /// Returns the number of packed elements per name.
     pub(super) fn width(self) -> usize {
         if self == Shape::Set { 1 } else { 2 }
     }
@@ -44,7 +45,7 @@ impl Shape {
         }
     }
 
-    /// A packed collection of these.
+    /// Packs these names and values into a collection.
     pub(super) fn pack(self, mut all: Vec<Member>) -> Packer {
         let mut packer = Packer::new(all.iter().map(|(name, value)| name.len() + value.len() + 2).sum());
         if self == Shape::Sorted {
@@ -68,7 +69,7 @@ impl Shape {
     }
 }
 
-/// Where the elements of a collection are.
+/// The location of the elements of an expanded hash, set or sorted set.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Members<'k> {
     pub(super) key: &'k [u8],
@@ -101,7 +102,7 @@ impl<'k> Members<'k> {
         if self.shape == Shape::Sorted { self.by_score() } else { self.by_name() }
     }
 
-    /// The value of an element, from that of its entry by name.
+    /// Decodes the value of an element from the value of its by-name entry.
     pub(super) fn value_of(&self, name: &[u8], stored: &Bytes) -> Option<Vec<u8>> {
         let is_long = name.len() > name::NAME_BYTES_MAX;
         let value = if is_long { name::split(name, stored)?.1 } else { stored };
@@ -111,7 +112,8 @@ impl<'k> Members<'k> {
         }
     }
 
-    /// The name and value of an element, from an entry in a range of them. `rest`: what its key has behind the space.
+    /// Decodes the name and value of an element from an entry in `range`. `rest` is the part of its key after
+    /// the space byte.
     pub(super) fn read(&self, range: &ElementRange<'_>, rest: &[u8], stored: &Bytes) -> Option<Member> {
         if range.space() == Some(Space::SCORES) {
             let (score, in_key) = rest.split_at_checked(name::SCORE_BYTES)?;
@@ -123,7 +125,7 @@ impl<'k> Members<'k> {
         Some((name.to_vec(), self.value_of(name, stored)?))
     }
 
-    /// Writes an element of `new`. `before`: its value up to now.
+    /// Writes an element of `new`. `before` is its previous value.
     pub(super) fn set<'r>(
         &self,
         context: &mut Context<'_, 'r>,

@@ -1,4 +1,4 @@
-//! The entries of expanded collections: each element has one of its own in the tree of its collection's shard.
+//! Expanded collections, in which each element has its own entry in the tree of the collection's shard.
 //!
 //! ```text
 //! tree key                                        value
@@ -7,8 +7,8 @@
 //! 0x22 · incarnation 10 [· space 1 · from]        number of entries covered [· end]: a purge marker
 //! ```
 //!
-//! The metadata entry under the user key names the incarnation ([`Expanded`]). Every command that changes an element also writes that entry, so its
-//! version is that of the whole collection.
+//! The metadata entry under the user key refers to the incarnation ([`Expanded`]). Every command that changes
+//! an element also writes that entry, so its version is the version of the whole collection.
 
 mod access;
 mod changes;
@@ -52,11 +52,11 @@ pub const OWNER_KIND: u8 = 0x21;
 /// The first byte of a purge marker's tree key.
 pub const PURGE_KIND: u8 = 0x22;
 
-/// Bytes of an incarnation.
+/// The size of an incarnation in bytes.
 const INCARNATION_BYTES: usize = 10;
-/// Bytes of its op id.
+/// The size of an incarnation's op id in bytes.
 const OP_ID_BYTES: usize = 8;
-/// Where the rest of an element's tree key begins: behind kind, incarnation and space.
+/// The offset of the suffix ("rest") in an element's tree key, after kind, incarnation and space.
 const REST: usize = 2 + INCARNATION_BYTES;
 
 /// A key of a tree: short ones need no allocation.
@@ -68,7 +68,7 @@ const INLINE_KEY_BYTES: usize = 36;
 pub struct Incarnation([u8; INCARNATION_BYTES]);
 
 impl Incarnation {
-    /// The incarnation with this index of an item.
+    /// Creates the incarnation with this index within the item `op_id`.
     pub fn new(op_id: u64, index: u16) -> Incarnation {
         let mut bytes = [0; INCARNATION_BYTES];
         let (op, at) = bytes.split_at_mut(OP_ID_BYTES);
@@ -77,17 +77,19 @@ impl Incarnation {
         Incarnation(bytes)
     }
 
-    /// The one that a command has asked for as its `index`th, before its op id is known. No item has this op id.
+    /// Returns the placeholder for the `index`th incarnation that a command requests before its op id is
+    /// known. No real item has the op id used here.
     pub(crate) fn requested(index: u16) -> Incarnation {
         Incarnation::new(u64::MAX, index)
     }
 
-    /// Whether its op id is not known yet, so that no tree has elements of it.
+    /// Whether this is a placeholder whose op id is not known yet. No tree contains elements of a
+    /// placeholder.
     pub fn is_requested(self) -> bool {
         self.0.starts_with(&u64::MAX.to_be_bytes())
     }
 
-    /// Its bytes in keys and metadata entries.
+    /// Returns the encoding used in keys and metadata entries.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -97,7 +99,7 @@ impl Incarnation {
         bytes.first_chunk().copied().map(Incarnation)
     }
 
-    /// Its index within the item.
+    /// Returns the index within the item.
     pub(crate) fn index(self) -> u16 {
         self.0.last_chunk().copied().map_or(0, u16::from_be_bytes)
     }
@@ -108,9 +110,9 @@ impl Incarnation {
 pub(crate) struct Space(pub(crate) u8);
 
 impl Space {
-    /// Fields of a hash that expire by themselves, by the hashes of their names.
+    /// The fields of a hash that have their own expiry, by the hashes of their names.
     pub(crate) const FIELD_TIMES: Space = Space(b'E');
-    /// The same fields in the order in which they expire.
+    /// The fields of a hash that have their own expiry, by expiry time.
     pub(crate) const DUE_FIELDS: Space = Space(b'T');
     /// Fields of a hash, by the hashes of their names.
     pub(crate) const FIELDS: Space = Space(b'F');
@@ -126,11 +128,11 @@ impl Space {
     pub(crate) const SCORES: Space = Space(b'Z');
     /// Pending entries of a stream's groups, by id.
     pub(crate) const PENDING: Space = Space(b'P');
-    /// The same by consumer. It is the next space.
+    /// Pending entries of a stream's groups, by consumer. This space must directly follow `PENDING`.
     pub(crate) const PENDING_BY_CONSUMER: Space = Space(b'Q');
 }
 
-/// The key of one element: where it is stored.
+/// The storage key of one element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElementKey<'k> {
     owner: &'k [u8],
@@ -138,7 +140,8 @@ pub struct ElementKey<'k> {
 }
 
 impl<'k> ElementKey<'k> {
-    /// The element of `owner`, a user key, with this rest of its key, which may consist of several parts.
+    /// Creates the key of an element of the collection under the user key `owner`. The parts of `rest` are
+    /// concatenated to form the suffix.
     pub(crate) fn new(
         owner: &'k [u8],
         incarnation: Incarnation,
@@ -155,7 +158,7 @@ impl<'k> ElementKey<'k> {
         self.owner
     }
 
-    /// Whether no tree has it, because its incarnation was only asked for.
+    /// Whether the incarnation is still a placeholder, so that no tree contains the element.
     pub fn is_requested(&self) -> bool {
         incarnation_of(&self.tree_key).is_some_and(Incarnation::is_requested)
     }
@@ -167,29 +170,30 @@ impl<'k> ElementKey<'k> {
 }
 
 fn first_key(incarnation: Incarnation, space: Space) -> TreeKey {
-    // At once: a key that grows byte by byte costs more than a lookup of it.
+    // Fill the buffer in one step: growing a key byte by byte costs more than looking it up.
     let mut bytes = [ELEMENT_KIND; INLINE_KEY_BYTES];
     bytes[1..REST - 1].copy_from_slice(&incarnation.0);
     bytes[REST - 1] = space.0;
     TreeKey::from_buf_and_len(bytes, REST)
 }
 
-/// What an element's tree key has behind its space.
+/// Returns the part of an element's tree key after the space byte.
 pub fn rest_of(tree_key: &[u8]) -> &[u8] {
     tree_key.get(REST..).unwrap_or_default()
 }
 
-/// Whether this is the tree key of a member of a sorted set by score, or of an end of a range of them.
+/// Returns whether this is the tree key of a sorted set's by-score entry, or a bound of a range of such
+/// entries.
 pub fn is_by_score(tree_key: &[u8]) -> bool {
     tree_key.get(REST - 1) == Some(&Space::SCORES.0)
 }
 
-/// The incarnation that the value of a collection names; `None`: it is packed.
+/// Returns the incarnation in a collection's value, or `None` if the collection is packed.
 pub fn incarnation_in(value: &[u8]) -> Option<Incarnation> {
     Expanded::incarnation(value)
 }
 
-/// How many elements the value of an expanded collection counts.
+/// Returns the element count in the value of an expanded collection.
 pub fn count_in(value: &bytes::Bytes) -> Option<u64> {
     Expanded::read(value, None).map(|all| all.count)
 }
@@ -203,15 +207,15 @@ pub fn incarnation_of(tree_key: &[u8]) -> Option<Incarnation> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct ElementRange<'k> {
     owner: &'k [u8],
-    /// The first tree key of it.
+    /// The inclusive lower bound, as a tree key.
     low: TreeKey,
-    /// The first tree key behind it.
+    /// The exclusive upper bound, as a tree key.
     high: TreeKey,
     is_backward: bool,
     limit: usize,
 }
 
-// The derived one would copy the keys byte by byte.
+// A derived `Clone` would copy the keys byte by byte.
 impl Clone for ElementRange<'_> {
     fn clone(&self) -> Self {
         ElementRange { low: TreeKey::from_slice(&self.low), high: TreeKey::from_slice(&self.high), ..*self }
@@ -231,14 +235,14 @@ impl<'k> ElementRange<'k> {
         key
     }
 
-    /// Begins with the element whose key has this rest.
+    /// Sets an inclusive lower bound at the key suffix `rest`.
     #[must_use]
     pub(crate) fn from(mut self, rest: &[u8]) -> Self {
         self.low = self.key(rest);
         self
     }
 
-    /// Begins behind the element whose key has this rest.
+    /// Sets an exclusive lower bound at the key suffix `rest`.
     #[must_use]
     pub(crate) fn after(mut self, rest: &[u8]) -> Self {
         self.low = self.key(rest);
@@ -246,7 +250,7 @@ impl<'k> ElementRange<'k> {
         self
     }
 
-    /// Ends with the element whose key has this rest.
+    /// Sets an inclusive upper bound at the key suffix `rest`.
     #[must_use]
     pub(crate) fn up_to(mut self, rest: &[u8]) -> Self {
         self.high = self.key(rest);
@@ -254,41 +258,41 @@ impl<'k> ElementRange<'k> {
         self
     }
 
-    /// Ends before the element whose key has this rest.
+    /// Sets an exclusive upper bound at the key suffix `rest`.
     #[must_use]
     pub(crate) fn before(mut self, rest: &[u8]) -> Self {
         self.high = self.key(rest);
         self
     }
 
-    /// What comes behind the element whose key has this rest, the way that the range runs.
+    /// Restricts the range to the elements that follow the key suffix `rest` in the direction of the scan.
     #[must_use]
     pub fn beyond(self, rest: &[u8]) -> Self {
         if self.is_backward { self.before(rest) } else { self.after(rest) }
     }
 
-    /// From the last element to the first.
+    /// Makes the range run from the last element to the first.
     #[must_use]
     pub(crate) fn backward(mut self) -> Self {
         self.is_backward = true;
         self
     }
 
-    /// At most so many elements. A view may read no more than these from the disk.
+    /// Limits the range to `elements` elements. A view need not read more than these from the disk.
     #[must_use]
     pub fn limit(mut self, elements: usize) -> Self {
         self.limit = elements;
         self
     }
 
-    /// The same with other ends: from one tree key up to, but not including, another.
+    /// Returns this range with the tree keys `low` (inclusive) and `high` (exclusive) as its bounds.
     #[must_use]
     pub fn within(&self, low: &[u8], high: &[u8]) -> ElementRange<'k> {
         let Self { owner, is_backward, limit, .. } = *self;
         ElementRange { owner, low: low.into(), high: high.into(), is_backward, limit }
     }
 
-    /// All elements of its space, the first one first.
+    /// Returns the range of all elements in the same space, in ascending order.
     #[must_use]
     pub fn whole(&self) -> ElementRange<'k> {
         let space = Incarnation::read(self.low.get(1..).unwrap_or_default()).zip(self.space());
@@ -298,12 +302,12 @@ impl<'k> ElementRange<'k> {
         }
     }
 
-    /// Whether it is one of members of a sorted set by score.
+    /// Whether the range covers by-score entries of a sorted set.
     pub fn is_by_score(&self) -> bool {
         is_by_score(&self.low)
     }
 
-    /// Whether it is one of pending entries of a stream.
+    /// Whether the range covers pending entries of a stream.
     pub fn is_pending(&self) -> bool {
         self.low
             .get(REST - 1)
@@ -315,27 +319,27 @@ impl<'k> ElementRange<'k> {
         self.owner
     }
 
-    /// The space that it is in.
+    /// Returns the space that contains the range.
     pub(crate) fn space(&self) -> Option<Space> {
         self.low.get(REST - 1).copied().map(Space)
     }
 
-    /// The first tree key of the range, and the first one behind it.
+    /// Returns the inclusive lower and exclusive upper bound, as tree keys.
     pub fn bounds(&self) -> (&[u8], &[u8]) {
         (&self.low, &self.high)
     }
 
-    /// Whether it runs from the last element to the first.
+    /// Whether the range runs from the last element to the first.
     pub fn is_backward(&self) -> bool {
         self.is_backward
     }
 
-    /// How many elements are wanted at most.
+    /// Returns the maximum number of elements to visit.
     pub fn elements_max(&self) -> usize {
         self.limit
     }
 
-    /// Whether no tree has elements of it, because its incarnation was only asked for.
+    /// Whether the incarnation is still a placeholder, so that no tree contains elements of the range.
     pub fn is_requested(&self) -> bool {
         incarnation_of(&self.low).is_some_and(Incarnation::is_requested)
     }

@@ -8,8 +8,10 @@
 //! E T     see [`field_times`](super::field_times)
 //! ```
 //!
-//! The hash is the low half of XXH3-64: `HSCAN` and its like have it as their cursor. Scores are encoded so that their bytes are in order. Of a name over
-//! 256 bytes the key has the first 256 and 16 bytes of its SHA-256; the value then begins with the whole name, preceded by its length.
+//! The hash is the low half of XXH3-64, and serves as the cursor of `HSCAN`, `SSCAN` and `ZSCAN`. Scores are
+//! encoded so that byte order equals numeric order. For a name longer than 256 bytes, the key contains the
+//! first 256 bytes and 16 bytes of its SHA-256; the value then begins with the full name, prefixed with its
+//! length.
 
 use super::expanded::{put_varint, varint};
 use super::{ElementKey, Incarnation, Space, rest_of};
@@ -18,15 +20,15 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Longest name that a key has as a whole.
+/// The maximum length of a name that is stored in full in a key.
 pub(super) const NAME_BYTES_MAX: usize = 256;
 
 const DIGEST_BYTES: usize = 16;
 
-/// Bytes of a hash.
+/// The size of a name's hash in bytes.
 pub(super) const HASH_BYTES: usize = 4;
 
-/// Bytes of a score.
+/// The size of a score in bytes.
 pub(super) const SCORE_BYTES: usize = 8;
 
 /// The hash that precedes a name.
@@ -54,7 +56,7 @@ pub(super) fn by_score<'k>(
     with_name(owner, (incarnation, Space::SCORES), &ordered(score), name)
 }
 
-/// The key of an element whose name follows `before`.
+/// Returns the key of an element whose suffix consists of `before` followed by the name.
 pub(super) fn with_name<'k>(
     owner: &'k [u8],
     (incarnation, space): (Incarnation, Space),
@@ -71,12 +73,13 @@ pub(super) fn with_name<'k>(
     }
 }
 
-/// Whether the tree key of a member by score has all of its name. Its entry then has no value.
+/// Returns whether the tree key of a by-score entry contains the member's full name. The entry's value is
+/// then empty.
 pub fn is_named_by_key(tree_key: &[u8]) -> bool {
     rest_of(tree_key).len() <= SCORE_BYTES + NAME_BYTES_MAX
 }
 
-/// The value of an element with this name.
+/// Encodes the stored value of an element. A name that is too long for the key is prepended to the value.
 pub(super) fn value<'r>(name: &[u8], value: Value<'r>) -> Value<'r> {
     if name.len() <= NAME_BYTES_MAX {
         return value;
@@ -89,7 +92,8 @@ pub(super) fn value<'r>(name: &[u8], value: Value<'r>) -> Value<'r> {
     Value::Owned(whole.into())
 }
 
-/// The name and the value of an element. `in_key`: what its key has behind the hash or score. `None`: it is damaged.
+/// Decodes the name and value of an element. `in_key` is the part of its key after the hash or score. Returns
+/// `None` if the entry is damaged.
 pub(super) fn split<'v>(in_key: &'v [u8], value: &'v Bytes) -> Option<(&'v [u8], &'v [u8])> {
     if in_key.len() <= NAME_BYTES_MAX {
         return Some((in_key, value));
@@ -98,14 +102,14 @@ pub(super) fn split<'v>(in_key: &'v [u8], value: &'v Bytes) -> Option<(&'v [u8],
     rest.split_at_checked(usize::try_from(length).ok()?)
 }
 
-/// A score whose bytes are in order. −0 becomes 0.
+/// Encodes a score so that byte order equals numeric order. −0 becomes 0.
 pub(super) fn ordered(score: f64) -> [u8; SCORE_BYTES] {
     let bits = (score + 0.0).to_bits();
     let sign = 1 << 63;
     (if bits & sign == 0 { bits | sign } else { !bits }).to_be_bytes()
 }
 
-/// The score of these bytes.
+/// Decodes a score encoded by `ordered`.
 pub(super) fn score(bytes: &[u8]) -> Option<f64> {
     let bits = u64::from_be_bytes(bytes.try_into().ok()?);
     let sign = 1 << 63;

@@ -1,4 +1,5 @@
-//! The sets that a command puts together. Where the result lies within one of them, much larger ones are only asked for the members of that one.
+//! Reads the operands of set operations. If the result is a subset of one operand, much larger operands are
+//! not read in full; only the members of that operand are looked up in them.
 
 use super::Part;
 use super::members::Shape;
@@ -6,34 +7,35 @@ use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 
-/// To look a member up takes about as long as to read so many in a row.
+/// The cost of looking up one member, as a number of members read sequentially.
 const LOOKUP_MEMBERS: usize = 4;
 
-/// The set that has all members of the result.
+/// The operand that contains all members of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Within {
-    /// Of a union.
+    /// No single operand, as in a union.
     None,
-    /// Of an intersection.
+    /// The smallest operand, as in an intersection.
     Smallest,
-    /// Of a difference.
+    /// The first operand, as in a difference.
     First,
 }
 
 /// A set or sorted set; an absent one is empty.
 #[derive(Default)]
 pub(crate) struct Operand {
-    /// Those of its members that matter.
+    /// The members that can affect the result.
     pub(crate) elements: Packed,
-    /// Of its type; `None`: it is absent.
+    /// The type tag, or `None` if the key is absent.
     pub(crate) tag: Option<u8>,
-    /// The number of all its members.
+    /// The total number of members.
     pub(crate) size: usize,
     is_expanded: bool,
 }
 
 impl Context<'_, '_> {
-    /// The sets of some keys, which may have these tags. `admit` is shown each when it has been read, and may refuse to go on.
+    /// Reads the sets under `keys`, which must have one of `tags`. `admit` is called with each operand after
+    /// it has been read, and can abort by returning an error.
     pub(crate) fn operands(
         &self,
         (keys, tags): (&[&[u8]], &[u8]),

@@ -1,12 +1,14 @@
-//! Long strings of which parts are changed: they have entries for their pages, so that a change writes those that it concerns.
+//! Paged storage for long strings that are modified in part. Each page has its own entry, so that a change
+//! writes only the affected pages.
 //!
 //! ```text
 //! space   rest of the key     value
 //! B       number of page 4    its 2 KiB; what is missing of them, or all, is zeros
 //! ```
 //!
-//! The number of elements in the metadata entry is the length of the string. A string is stored so from its first change beyond [`WHOLE_BYTES_MAX`] on,
-//! until it is written as a whole. No reply tells the difference.
+//! The element count in the metadata entry is the length of the string. A string is converted to pages by the
+//! first partial change after it has exceeded [`WHOLE_BYTES_MAX`], and stays paged until it is overwritten as
+//! a whole. Clients cannot observe the difference.
 
 use super::{ElementKey, ElementRange, Expanded, Incarnation, Space};
 use crate::context::{Context, damaged};
@@ -16,7 +18,7 @@ use crate::view::{Record, TAG_PAGED, TAG_STRING};
 use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
-/// Bytes of a page.
+/// The size of a page in bytes.
 const PAGE_BYTES: usize = 2 * 1024;
 
 /// A string up to this length is written as a whole.
@@ -24,14 +26,14 @@ const WHOLE_BYTES_MAX: usize = 64 * 1024;
 
 /// A string of which a part is read or changed.
 pub(crate) struct Text {
-    /// Its length in bytes; 0 if there is none.
+    /// The length in bytes, or 0 if the key is absent.
     pub(crate) length: usize,
     expires_at: Option<u64>,
     kept: Kept,
 }
 
 impl Text {
-    /// Whether there is one; it may be empty.
+    /// Whether the key exists. The string may be empty.
     pub(crate) fn exists(&self) -> bool {
         !matches!(self.kept, Kept::Absent)
     }
@@ -44,7 +46,7 @@ enum Kept {
     InPages(Incarnation),
 }
 
-/// The length of a string's value as it is stored.
+/// Returns the length of a string, given its stored value and tag.
 pub fn string_bytes(value: &[u8], tag: u8) -> u64 {
     match tag {
         TAG_PAGED => Expanded::read(&Bytes::copy_from_slice(value), None).map_or(0, |all| all.count),
@@ -52,7 +54,7 @@ pub fn string_bytes(value: &[u8], tag: u8) -> u64 {
     }
 }
 
-/// The entries that pages of a string with this length take at most.
+/// Returns the maximum number of page entries for a string of this length.
 pub(crate) fn pages_of(bytes: u64) -> u64 {
     bytes.div_ceil(PAGE_BYTES as u64)
 }
@@ -62,7 +64,7 @@ fn at(key: &[u8], incarnation: Incarnation, page: usize) -> ElementKey<'_> {
     ElementKey::new(key, incarnation, Space::PAGES, &[&number.to_be_bytes()])
 }
 
-/// The pages that these bytes are in.
+/// Returns the pages that contain this byte range.
 fn pages(bytes: &Range<usize>) -> Range<usize> {
     bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES)
 }
@@ -84,7 +86,7 @@ impl<'r> Context<'_, 'r> {
         }
     }
 
-    /// Some bytes of a string; fewer at its end.
+    /// Returns a byte range of a string, truncated at the end of the string.
     pub(crate) fn text_part(&self, key: &[u8], text: &Text, bytes: Range<usize>) -> Result<Bytes, Stop> {
         let bytes = bytes.start.min(text.length)..bytes.end.min(text.length);
         if bytes.is_empty() {
@@ -127,7 +129,7 @@ impl<'r> Context<'_, 'r> {
         if is_damaged { Err(damaged(key, "is damaged")) } else { Ok(part.freeze()) }
     }
 
-    /// A record; a string that is stored in pages as if it was not.
+    /// Returns the key's record. A string stored in pages is assembled and returned as an ordinary string.
     pub(crate) fn whole_record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.record(key)? {
             Some(record) if record.tag == TAG_PAGED => {
@@ -139,8 +141,9 @@ impl<'r> Context<'_, 'r> {
         }
     }
 
-    /// Changes some bytes of a string, which first grows to the last of them: what it has not had is zeros. `change` gets the bytes, and says whether it
-    /// has changed any. Answers the length of the string, too.
+    /// Modifies a byte range of a string, first extending the string with zeros to the end of the range.
+    /// `change` receives the bytes and returns a result and whether it changed any. Returns that result and
+    /// the new length of the string.
     pub(crate) fn change_text<T>(
         &mut self,
         key: &'r [u8],
@@ -150,7 +153,7 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(T, usize), Stop> {
         let length = text.length.max(bytes.end);
         let is_short = text.length <= WHOLE_BYTES_MAX || self.view().packed_limits().is_none();
-        // The pages that the bytes are in, as far as the string goes.
+        // Read only the pages that contain the range, up to the end of the string.
         let window = match &text.kept {
             Kept::Absent | Kept::Whole(_) if is_short => 0..length,
             _ => {
@@ -191,7 +194,7 @@ impl<'r> Context<'_, 'r> {
         Ok((outcome, length))
     }
 
-    /// Writes all pages of a string that had none.
+    /// Splits a string that was stored as a single value into pages and writes them.
     fn put_pages(&mut self, key: &'r [u8], value: &Bytes) -> Result<Incarnation, Stop> {
         let incarnation = self.new_incarnation(key)?;
         for page in pages(&(0..value.len())) {

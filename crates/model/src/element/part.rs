@@ -1,5 +1,6 @@
-//! Parts of collections. A command that concerns some elements of an expanded hash, set or sorted set reads only these, as a small packed collection,
-//! and works on it as on a whole one. What it puts in its place is compared with what it has read, and the difference is stored.
+//! Partial reads and writes of collections. A command that accesses only some elements of an expanded hash,
+//! set or sorted set reads these into a small packed collection and treats it like a whole one. The
+//! collection that it writes back is compared with the one that it read, and only the difference is stored.
 
 use super::members::{Member, Members, Shape};
 use super::name::{HASH_BYTES, SCORE_BYTES, by_score, hash, ordered};
@@ -14,40 +15,44 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// Redis returns collections of no more elements by one call of `SSCAN` and its like, whatever `COUNT` says, if they are short. Programs rely on that.
+/// Redis returns a collection of up to this many short elements in a single call of `SSCAN` and similar
+/// commands, regardless of `COUNT`. Applications rely on this.
 const SCANNED_WHOLE_MAX: u64 = 128;
-/// Bytes of a short name or value: Redis' `hash-max-listpack-value` and its like. Programs page through collections with longer ones.
+/// The maximum size of a short name or value, as in Redis' `hash-max-listpack-value` and similar settings.
+/// Applications expect to page through collections with longer ones.
 const SHORT_BYTES_MAX: usize = 64;
 
-/// Hashes of names.
+/// The number of distinct name hashes.
 const HASHES: u64 = 1 << 32;
-/// Commands that are sent together choose among so many more.
+/// The number of additional elements that a random window is sized for when commands are pipelined.
 const TOGETHER: usize = 8;
-/// Of a set with more members than this, pops that follow each other closely take theirs from one window.
+/// In sets with more members than this, pops in quick succession share one window of candidates.
 pub(crate) const POPPED_APART_MAX: u64 = 4_096;
-/// After so many windows with too few elements, each is twice as wide as the one before.
+/// The number of windows that may yield too few elements before the width is doubled for each further
+/// attempt.
 const NARROW_WINDOWS: usize = 4;
-/// So many elements of a wider window are read at least, if it has them: pops leave runs of members with long gaps between, and none of a run is to be
-/// favoured.
+/// The minimum read limit for a widened window. Pops leave runs of members separated by long gaps, and
+/// reading a whole run avoids favouring some of its members.
 const RUN_MAX: usize = 256;
 
-/// What a command looks at.
+/// The elements of a collection that a command accesses.
 pub(crate) enum Part<'p> {
     /// Elements with these names.
     Named(&'p [&'p [u8]]),
-    /// At least so many of a collection, random ones.
+    /// At least this many random elements.
     Random(usize),
-    /// Members of a sorted set, by first and last rank; negative ones count from the end. `is_reversed`: they count from the highest score.
+    /// Members of a sorted set, by first and last rank. Negative ranks count from the end. If `is_reversed`,
+    /// ranks count from the highest score.
     Ranks { start: i64, stop: i64, is_reversed: bool },
     /// Members of a sorted set, by score.
     Scores { scores: ScoreRange, is_reversed: bool, skip: usize, count: usize },
-    /// All members of a sorted set that are in one of these ranges, which are apart from each other.
+    /// All members of a sorted set whose scores are in one of these disjoint ranges.
     AllScores(&'p [ScoreRange]),
     /// Members of a sorted set by name, if all scores are equal; otherwise all members.
     Names { names: NameRange<'p>, is_reversed: bool, skip: usize, count: usize },
 }
 
-/// Scores from `low` up to, but not including, `high`, as their bytes are in order.
+/// A range of scores from `low` (inclusive) to `high` (exclusive), in their order-preserving encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ScoreRange {
     low: u64,
@@ -55,21 +60,22 @@ pub(crate) struct ScoreRange {
 }
 
 impl ScoreRange {
-    /// From one score to another; each of them is included or not.
+    /// Creates a range between two scores, each with a flag for whether it is included.
     pub(crate) fn new((min, has_min): (f64, bool), (max, has_max): (f64, bool)) -> ScoreRange {
         let place = |score| u64::from_be_bytes(ordered(score));
-        // No score has the highest place.
+        // No score encodes to `u64::MAX`, so this cannot overflow.
         ScoreRange { low: place(min) + u64::from(!has_min), high: place(max) + u64::from(has_max) }
     }
 
-    /// Its ends as they are in keys.
+    /// Returns the bounds as they are encoded in keys.
     pub(super) fn places(self) -> ([u8; SCORE_BYTES], [u8; SCORE_BYTES]) {
         (self.low.to_be_bytes(), self.high.to_be_bytes())
     }
 }
 
 impl<'r> Context<'_, 'r> {
-    /// The part of a collection that a command looks at: all of a packed one, or exactly these elements of an expanded one, as far as there are any.
+    /// Reads the part of a collection that a command accesses: all of a packed collection, or those of the
+    /// requested elements that exist in an expanded one.
     pub(crate) fn part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<Packed, Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.tag == tag);
@@ -113,15 +119,17 @@ impl<'r> Context<'_, 'r> {
         self.part_of(key).is_some()
     }
 
-    /// How far all members of an expanded set are read; `None` if the command has seen no such set, or it has more than so many.
+    /// Returns the progress of reading all members of an expanded set. Returns `None` if the command has not
+    /// read such a set, or if it has more than `count_max` members.
     pub(crate) fn whole_read(&self, key: &[u8], count_max: u64) -> Option<WholeRead> {
         let (incarnation, _) = self.seen(key).filter(|(_, count)| *count <= count_max)?;
         Some(self.view().whole_read(&Members { key, shape: Shape::Set, incarnation }.by_name()))
     }
 
-    /// The elements from a cursor on, about `count` of them, and the next cursor: 0 at the end. `None`: the collection is packed.
+    /// Returns about `count` elements starting at `cursor`, and the next cursor, which is 0 at the end.
+    /// Returns `None` if the collection is not expanded.
     ///
-    /// A cursor is the lowest hash that is still to come. Elements with equal hashes come together.
+    /// A cursor is the lowest name hash not yet returned. Elements with equal hashes are returned together.
     pub(crate) fn scanned(
         &self,
         key: &[u8],
@@ -165,7 +173,8 @@ impl<'r> Context<'_, 'r> {
         Ok(is_short)
     }
 
-    /// How many members of an expanded sorted set are below one of them, and how many there are.
+    /// Returns the number of members that precede the given one in an expanded sorted set, and the total
+    /// number of members.
     pub(crate) fn rank(&self, key: &[u8], (score, name): (f64, &[u8])) -> Result<(usize, usize), Stop> {
         let Some((_, incarnation, count)) = self.part_of(key) else { return Ok((0, 0)) };
         let members = Members { key, shape: Shape::Sorted, incarnation };
@@ -175,7 +184,7 @@ impl<'r> Context<'_, 'r> {
         Ok((size(below), size(count)))
     }
 
-    /// How many fields, members or elements a collection has, and whether it is expanded.
+    /// Returns the number of fields, members or elements of a collection, and whether it is expanded.
     pub(crate) fn size(&self, key: &[u8], tag: u8) -> Result<(usize, bool), Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.tag == tag);
@@ -189,7 +198,7 @@ impl<'r> Context<'_, 'r> {
 
     fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
         let (mut found, mut is_cold) = (Vec::new(), false);
-        // One that is named twice is there once.
+        // An element that is named twice must appear only once.
         let mut names = SmallVec::<[&[u8]; 4]>::from_slice(names);
         names.sort_unstable();
         names.dedup();
@@ -201,7 +210,7 @@ impl<'r> Context<'_, 'r> {
                         members.value_of(name, &value).ok_or_else(|| damaged(members.key, "is damaged"))?;
                     found.push((name.to_vec(), value));
                 }
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -209,8 +218,9 @@ impl<'r> Context<'_, 'r> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// At least so many elements, if there are as many: those whose hashes are in a random window. Were the next ones behind a random hash taken, most
-    /// pops would come to the end of the longest gap that pops have left, and make it longer.
+    /// Returns at least `count` elements, if that many exist: those whose hashes fall in a random window.
+    /// Taking the successors of a random hash instead would make most pops hit the end of the longest gap
+    /// left by earlier pops, and lengthen it.
     fn some(&self, members: &Members<'_>, count: usize, all: u64) -> Result<Vec<Member>, Stop> {
         if count == 1
             && members.shape == Shape::Set
@@ -225,7 +235,7 @@ impl<'r> Context<'_, 'r> {
         let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
-        // Of names that were made to have one hash there may be any number in a window.
+        // Limit the read: with deliberately colliding names, a window can contain any number of elements.
         let mut most = expected.saturating_mul(8);
         if let Some((low, high)) = before {
             let found = self.members(members, &by_name().within(&low, &high), 0, most)?;
@@ -252,10 +262,10 @@ impl<'r> Context<'_, 'r> {
         self.members(members, &by_name(), 0, most)
     }
 
-    /// A random member of a large set, if the view has one at hand.
+    /// Returns a random member of a large set, if the view can provide one.
     fn candidate(&self, members: &Members<'_>, all: u64) -> Result<Option<Vec<u8>>, Stop> {
         let window = |expected: usize| {
-            // It may begin before the first hash, so that each is as likely to be in it.
+            // The window may begin before the first hash, so that every hash is equally likely to be in it.
             let width = (HASHES / all).max(1).saturating_mul(expected as u64);
             let to = self.random().u64(1..HASHES.saturating_add(width));
             let from = u32::try_from(to.saturating_sub(width)).unwrap_or(u32::MAX);
@@ -269,7 +279,7 @@ impl<'r> Context<'_, 'r> {
         Ok(key.and_then(|key| Some(rest_of(&key).get(HASH_BYTES..)?.to_vec())))
     }
 
-    /// The names and values of a range, without the first `skip` of them, and at most `count`.
+    /// Returns up to `count` names and values of a range, after skipping the first `skip`.
     pub(crate) fn members(
         &self,
         members: &Members<'_>,
@@ -300,7 +310,7 @@ impl<'r> Context<'_, 'r> {
         Ok(found)
     }
 
-    /// An error if a command has read more bytes of elements than it may.
+    /// Returns an error if `bytes` exceeds the limit on the elements that a command may read.
     pub(super) fn check_read(&self, bytes: u64) -> Result<(), ErrorReply> {
         let bytes_max = self.reply_bytes_max();
         if bytes <= bytes_max {
@@ -311,7 +321,8 @@ impl<'r> Context<'_, 'r> {
         Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge))
     }
 
-    /// Stores what has become of a part, of which the command has read `old`.
+    /// Stores the difference between the part `old` that the command read and the part `new` that it
+    /// produced.
     pub(super) fn put_part(
         &mut self,
         (key, shape, tag): (&'r [u8], Shape, u8),

@@ -1,5 +1,5 @@
-//! Ranges of members of expanded sorted sets, by rank, score or name: counted without reading the members, and found without reading those before them,
-//! where the view knows some members by their ranks.
+//! Ranges of members of expanded sorted sets, by rank, score or name. If the view has a rank index, ranges
+//! are counted without reading their members, and located without reading the preceding ones.
 
 use super::members::{Member, Members, Shape};
 use super::name::{NAME_BYTES_MAX, ordered};
@@ -17,17 +17,18 @@ pub(crate) struct NameRange<'p> {
     pub(crate) max: NameLimit<'p>,
 }
 
-/// An end of a range of names.
+/// A bound of a range of names.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum NameLimit<'p> {
-    /// The first or last one there is.
+    /// Unbounded.
     Open,
     With(&'p [u8]),
     Without(&'p [u8]),
 }
 
 impl NameLimit<'_> {
-    /// Whether keys are in the order of names around it: they have only the beginning of a long one.
+    /// Whether key order agrees with name order at this bound. It may not for a long name, of which keys
+    /// contain only a prefix.
     fn is_exact(&self) -> bool {
         match self {
             NameLimit::Open => true,
@@ -36,10 +37,10 @@ impl NameLimit<'_> {
     }
 }
 
-/// What a range leaves out, and how many members are wanted of it.
+/// The offset and number of the members to select from a range.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Selection {
-    /// Whether it is counted from the highest member.
+    /// Whether the offset counts from the highest member.
     pub(super) is_reversed: bool,
     pub(super) skip: usize,
     pub(super) count: usize,
@@ -50,7 +51,8 @@ fn size(count: u64) -> usize {
 }
 
 impl Context<'_, '_> {
-    /// How many members of an expanded sorted set a part has; `None`: the members have to be looked at.
+    /// Returns the number of members in a part of an expanded sorted set, or `None` if they have to be read
+    /// to be counted.
     pub(crate) fn counted(&self, key: &[u8], part: &Part<'_>) -> Result<Option<usize>, Stop> {
         let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
@@ -63,7 +65,8 @@ impl Context<'_, '_> {
         range.map(|range| Ok(size(self.view().count(&range)?))).transpose()
     }
 
-    /// Where members with names in a range are; `None`: their scores differ, or the keys do not tell.
+    /// Returns the key range of the members with names in `names`. Returns `None` if the scores differ, or if
+    /// a bound is too long to be compared with keys.
     pub(super) fn of_names<'k>(
         &self,
         members: &Members<'k>,
@@ -102,7 +105,7 @@ impl Context<'_, '_> {
         let (mut found, mut bytes, mut is_cold) = (Vec::new(), 0, false);
         for scores in ranges {
             match self.members(members, &members.of_scores(*scores), 0, usize::MAX) {
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => is_cold = true,
                 more => {
                     let more = more?;
@@ -115,7 +118,7 @@ impl Context<'_, '_> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Some members of a range in a set of so many.
+    /// Returns the selected members of `range` in a set of `all` members.
     pub(super) fn selected(
         &self,
         members: &Members<'_>,
@@ -140,7 +143,7 @@ impl Context<'_, '_> {
         self.ranked(members, &ranks, size(all))
     }
 
-    /// The members of some ranks in a set of `all` members.
+    /// Returns the members at `ranks` in a set of `all` members.
     pub(super) fn ranked(
         &self,
         members: &Members<'_>,
@@ -164,14 +167,14 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Whether it is better to look for a known member than to pass so many.
+    /// Returns whether a lookup in the rank index is cheaper than skipping `skip` members.
     fn is_far(&self, skip: usize) -> bool {
         self.view().anchored_every().is_some_and(|every| skip > every)
     }
 }
 
 impl<'k> Members<'k> {
-    /// Where members with these scores are.
+    /// Returns the key range of the members with these scores.
     pub(super) fn of_scores(&self, scores: ScoreRange) -> ElementRange<'k> {
         let (low, high) = scores.places();
         self.by_score().from(&low).before(&high)

@@ -1,7 +1,9 @@
-//! Runs: elements of a list at consecutive positions. A list that has gaps, or elements that were inserted in its middle, is a sequence of runs.
+//! Runs: elements of a list at consecutive positions. A list with gaps, or with elements inserted in its
+//! middle, is a sequence of runs.
 //!
-//! Positions are in areas. The elements of a list that never had a gap are in the **main** one, which has the upper three quarters of all positions. What
-//! is inserted between two neighbours begins a run in a new area, with room on both sides. Within an area, positions are in the order of the list.
+//! Positions are divided into areas. The elements of a list that never had a gap are in the **main** area,
+//! which covers the upper three quarters of all positions. An element inserted between two neighbours starts
+//! a run in a new area, with room on both sides. Within an area, positions are in list order.
 //!
 //! ```text
 //! runs  = for each run: its first position less the end of the run before, zigzag varint · 4 × number of elements + flags, varint
@@ -14,9 +16,9 @@ use std::iter::Peekable;
 
 /// The first position of the main area.
 const MAIN: u64 = 1 << 62;
-/// Positions of any other area.
+/// The number of positions in each of the other areas.
 const AREA: u64 = 1 << 20;
-/// What the first run is told from.
+/// The position relative to which the first run is encoded.
 const MIDDLE: u64 = 1 << 63;
 
 const FREE_BEFORE: u64 = 1;
@@ -28,39 +30,39 @@ const FLAG_BITS: u32 = 2;
 pub(super) struct Run {
     pub(super) start: u64,
     pub(super) count: u64,
-    /// Whether no other run is before it in its area.
+    /// Whether no other run precedes this one in its area.
     pub(super) is_free_before: bool,
-    /// The same behind it.
+    /// Whether no other run follows this one in its area.
     pub(super) is_free_behind: bool,
 }
 
-/// The number of the area that a position is in; 0: the main one.
+/// Returns the number of the area that contains `position`. The main area is 0.
 pub(super) fn area(position: u64) -> u64 {
     if position >= MAIN { 0 } else { position / AREA }
 }
 
-/// The first position of an area, and the first one behind it, if there is any.
+/// Returns the first position of an area and its exclusive end. The main area has no end.
 pub(super) fn bounds(area: u64) -> (u64, Option<u64>) {
     if area == 0 { (MAIN, None) } else { (area * AREA, Some((area + 1) * AREA)) }
 }
 
 impl Run {
-    /// A run that has its area to itself.
+    /// Creates a run that is the only one in its area.
     pub(super) fn alone(start: u64, count: u64) -> Run {
         Run { start, count, is_free_before: true, is_free_behind: true }
     }
 
-    /// One element in the middle of a new area. They are numbered from 1 on.
+    /// Creates a run of one element in the middle of a new area. Such areas are numbered from 1.
     pub(super) fn in_area(number: u64) -> Run {
         Run::alone(number * AREA + AREA / 2, 1)
     }
 
-    /// The first position behind it.
+    /// Returns the first position after the run.
     pub(super) fn end(&self) -> u64 {
         self.start.wrapping_add(self.count)
     }
 
-    /// Whether it is in the main area.
+    /// Whether the run is in the main area.
     pub(super) fn is_main(&self) -> bool {
         area(self.start) == 0
     }
@@ -70,42 +72,42 @@ impl Run {
         area(self.start) == area(other.start)
     }
 
-    /// Whether it is behind a position in the same area.
+    /// Whether the run starts after `position`, in the same area.
     pub(super) fn follows(&self, position: u64) -> bool {
         area(self.start) == area(position) && self.start > position
     }
 
-    /// Whether the next run begins where it ends.
+    /// Whether `next` begins exactly where this run ends.
     pub(super) fn touches(&self, next: &Run) -> bool {
         self.is_near(next) && self.end() == next.start
     }
 
-    /// Whether so many elements more have room behind it.
+    /// Whether there is room for `elements` more elements after the run.
     pub(super) fn has_room_for(&self, elements: u64) -> bool {
         let end = self.end().checked_add(elements);
         self.is_free_behind && end.is_some_and(|end| area(end) == area(self.start))
     }
 
-    /// One run of two that touch.
+    /// Merges two adjacent runs.
     pub(super) fn with(self, next: Run) -> Run {
         Run { count: self.count + next.count, is_free_behind: next.is_free_behind, ..self }
     }
 
-    /// Adds an element behind the last one, unless the area ends there. Answers its position.
+    /// Adds an element after the last one and returns its position, or `None` at the end of the area.
     fn append(&mut self) -> Option<u64> {
         let position = self.start.checked_add(self.count).filter(|end| area(*end) == area(self.start))?;
         self.count += 1;
         Some(position)
     }
 
-    /// Adds an element before the first one, unless the area begins there.
+    /// Adds an element before the first one and returns its position, or `None` at the start of the area.
     fn prepend(&mut self) -> Option<u64> {
         let position = self.start.checked_sub(1).filter(|before| area(*before) == area(self.start))?;
         (self.start, self.count) = (position, self.count + 1);
         Some(position)
     }
 
-    /// What is before the element at an offset, and what from `next` on.
+    /// Splits the run into the elements before `offset` and those from offset `next` on.
     fn split(self, offset: u64, next: u64) -> (Run, Run) {
         let left = self.count - next;
         let before = Run { count: offset, is_free_behind: self.is_free_behind && left == 0, ..self };
@@ -114,12 +116,12 @@ impl Run {
     }
 }
 
-/// How many elements runs have.
+/// Returns the total number of elements in `runs`.
 pub(super) fn count(runs: &[Run]) -> u64 {
     runs.iter().map(|run| run.count).sum()
 }
 
-/// The runs as they are stored.
+/// Encodes runs for storage.
 pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     let (mut bytes, mut end) = (Vec::with_capacity(4 * runs.len()), MIDDLE);
     for run in runs {
@@ -133,7 +135,7 @@ pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     bytes
 }
 
-/// Reads runs; `None`: they are damaged.
+/// Decodes runs. Returns `None` if they are damaged.
 pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
     let (mut runs, mut end) = (Vec::new(), MIDDLE);
     while !bytes.is_empty() {
@@ -148,7 +150,8 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
     Some(runs)
 }
 
-/// Takes elements out of runs, the first of which begins with `rank`, by their ranks in ascending order. Answers what is left; `gone` gets the positions.
+/// Removes the elements at `ranks`, which must be in ascending order, and returns the remaining runs. `rank`
+/// is the rank of the first element of `runs`. `gone` is called with the position of each removed element.
 pub(super) fn take_out(
     runs: Vec<Run>,
     mut rank: u64,
@@ -171,7 +174,7 @@ pub(super) fn take_out(
     left
 }
 
-/// Takes so many elements off one end. Answers their runs.
+/// Removes `count` elements from one end and returns their runs.
 pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     let (mut whole, mut left) = (0, count);
     let next = |at: usize| if end == End::Left { Some(at) } else { runs.len().checked_sub(at + 1) };
@@ -200,7 +203,7 @@ pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     }
 }
 
-/// Makes room before the element of a rank, beside a neighbour or in a new area. Answers the position.
+/// Allocates a position before the element at `rank`, next to a neighbour or in a new area, and returns it.
 pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() -> u64) -> u64 {
     let (mut at, mut before) = (0, 0);
     while let Some(run) = runs.get(at)
@@ -210,7 +213,7 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
     }
     let offset = rank - before;
     if offset == 0 {
-        // What is inserted at one place again and again becomes one run.
+        // Extend a neighbouring run if possible, so that repeated inserts at one point form a single run.
         let former = at.checked_sub(1).and_then(|former| runs.get_mut(former));
         let behind = former.filter(|run| run.is_free_behind).and_then(Run::append);
         let found = behind.or_else(|| runs.get_mut(at).filter(|run| run.is_free_before)?.prepend());
@@ -230,7 +233,8 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
     new.start
 }
 
-/// Adds an element behind all others of a list. Nothing else is behind the last run in its area. Answers the position.
+/// Allocates a position after all elements of a list and returns it. The rest of the last run's area is
+/// always free.
 pub(super) fn push_behind(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
     runs.last_mut().and_then(Run::append).unwrap_or_else(|| {
         let new = Run::in_area(new_area());
@@ -239,7 +243,7 @@ pub(super) fn push_behind(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -
     })
 }
 
-/// Adds an element before all others of a list.
+/// Allocates a position before all elements of a list and returns it.
 pub(super) fn push_before(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
     runs.first_mut().and_then(Run::prepend).unwrap_or_else(|| {
         let new = Run::in_area(new_area());

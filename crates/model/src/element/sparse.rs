@@ -1,5 +1,6 @@
-//! Lists whose positions are not consecutive, because elements were removed from their middle or inserted there. Such a list knows its [runs](super::runs),
-//! some of them together in an entry of their own, a **leaf**. So an element is found by its rank in two steps, however long the list is.
+//! Lists whose positions are not consecutive, because elements were inserted or removed in the middle. Such a
+//! list stores its [runs](super::runs) in groups called **leaves**, each in its own entry. An element is thus
+//! found by rank in two steps, however long the list is.
 //!
 //! ```text
 //! state            = 1 · next unused number of an area or leaf, varint · leaves in the order of the list: number, varint · elements in it, varint
@@ -21,14 +22,16 @@ use std::ops::{ControlFlow, Range};
 /// The first byte of the state.
 pub(super) const SPARSE: u8 = 1;
 
-/// Runs of a leaf at most: then it is cut into smaller ones.
+/// The maximum number of runs in a leaf. A larger leaf is split.
 const RUNS_MAX: usize = 128;
 
-/// Two neighbouring runs with fewer elements each are made one, in lists of up to half a million elements.
+/// Two neighbouring runs are merged if both have fewer elements than this. Applies to lists of up to half a
+/// million elements.
 const SHORT: u64 = 64;
-/// In longer ones a run is short if the list has so many times its elements.
+/// In longer lists, a run is short if it has fewer elements than the list's length divided by this number.
 const SHORT_PART: u64 = 1 << 13;
-/// No run is short that has as many: an area has room for two of them on either side.
+/// The upper bound for the length of a short run. An area has room for two short runs on either side of its
+/// middle.
 const SHORT_MAX: u64 = 1 << 17;
 
 /// The entries of an expanded list.
@@ -38,7 +41,7 @@ pub(super) struct Entries<'k> {
     pub(super) incarnation: Incarnation,
 }
 
-/// Elements that one scan reads: no others of the list are between them.
+/// Elements that a single scan can read, because no other elements of the list are stored between them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stretch {
     pub(super) first: u64,
@@ -67,7 +70,7 @@ impl<'k> Entries<'k> {
     }
 }
 
-/// Where the elements of a sparse list are.
+/// The layout of a sparse list.
 #[derive(Debug, Clone)]
 pub(super) struct Sparse {
     /// The next unused number of an area or leaf.
@@ -80,26 +83,26 @@ pub(super) struct Sparse {
 #[derive(Debug, Clone)]
 struct Leaf {
     number: u64,
-    /// Elements in it.
+    /// The number of elements in the leaf.
     count: u64,
-    /// Its runs, if this command changes them.
+    /// The leaf's runs, if this command has changed them.
     changed: Option<Vec<Run>>,
 }
 
-/// The next unused number, which is used from now on.
+/// Allocates the next unused area or leaf number.
 fn take_number(next: &mut u64) -> u64 {
     *next += 1;
     *next - 1
 }
 
 impl Sparse {
-    /// A list that was dense until now.
+    /// Creates the sparse layout of a list that was dense.
     pub(super) fn from_dense(first: u64, count: u64) -> Sparse {
         let leaf = Leaf { number: 0, count, changed: Some(vec![Run::alone(first, count)]) };
         Sparse { next: 1, leaves: vec![leaf], emptied: Vec::new() }
     }
 
-    /// Reads what the metadata entry says of a list with so many elements; `None`: it is damaged.
+    /// Decodes the metadata state of a list with `elements` elements. Returns `None` if it is damaged.
     pub(super) fn read(state: &[u8], elements: u64) -> Option<Sparse> {
         let (next, mut rest) = varint(state.strip_prefix(&[SPARSE])?)?;
         let (mut leaves, mut sum) = (Vec::new(), 0u64);
@@ -113,7 +116,7 @@ impl Sparse {
         (sum == elements).then_some(Sparse { next, leaves, emptied: Vec::new() })
     }
 
-    /// The runs of a leaf, as this command has left them.
+    /// Returns the runs of a leaf, including this command's changes.
     fn runs(&self, context: &Context<'_, '_>, entries: Entries<'_>, leaf: &Leaf) -> Result<Vec<Run>, Stop> {
         if let Some(runs) = &leaf.changed {
             return Ok(runs.clone());
@@ -123,7 +126,7 @@ impl Sparse {
         runs.ok_or_else(|| damaged(entries.key, "is damaged"))
     }
 
-    /// Where the elements of some ranks are.
+    /// Returns the stretches that contain the elements of `ranks`.
     pub(super) fn stretches(
         &self,
         context: &Context<'_, '_>,
@@ -139,7 +142,7 @@ impl Sparse {
                 continue;
             }
             let runs = match self.runs(context, entries, leaf) {
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view records all missing entries and can fetch them together.
                 Err(Stop::WouldRead) => {
                     (is_cold, rank) = (true, end);
                     continue;
@@ -165,7 +168,8 @@ impl Sparse {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// The place of the leaf that has an element, and the element's rank in it.
+    /// Returns the index of the leaf that contains the element at `rank`, and the element's rank within that
+    /// leaf.
     fn leaf_of(&self, mut rank: u64) -> (usize, u64) {
         for (at, leaf) in self.leaves.iter().enumerate() {
             if rank < leaf.count {
@@ -198,7 +202,7 @@ impl Sparse {
         Ok(done)
     }
 
-    /// Makes room for an element at one end. Answers its position.
+    /// Allocates a position for a new element at one end and returns it.
     pub(super) fn push(
         &mut self,
         context: &Context<'_, '_>,
@@ -212,7 +216,7 @@ impl Sparse {
         })
     }
 
-    /// Removes elements at one end, but not all that there are.
+    /// Removes `count` elements at one end. At least one element must remain.
     pub(super) fn cut<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -236,7 +240,8 @@ impl Sparse {
                 positions.for_each(|position| context.delete_element(&entries.at(position)));
                 continue;
             }
-            // No other element of the area is on that side. Markers reach to its end, so that a later one takes the place of an earlier one.
+            // The area has no other elements on that side. Markers extend to the area's boundary, so that a
+            // later one supersedes an earlier one.
             let (from, end) = match (end, runs::bounds(area)) {
                 (End::Left, (start, _)) => (start, Some(last.end())),
                 (End::Right, (_, end)) => (first.start, end),
@@ -254,7 +259,7 @@ impl Sparse {
         self.leaves.retain(|leaf| leaf.count > 0);
     }
 
-    /// Removes the elements of some ranks, which are in ascending order.
+    /// Removes the elements at `ranks`, which must be in ascending order.
     pub(super) fn remove<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -278,7 +283,7 @@ impl Sparse {
         Ok(())
     }
 
-    /// Inserts an element before the one of a rank.
+    /// Inserts an element before the one at `rank`.
     pub(super) fn insert<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -292,7 +297,8 @@ impl Sparse {
         Ok(())
     }
 
-    /// Makes one run of short ones that are neighbours, in the leaves that this command changes: so a list has few runs for its length.
+    /// Merges short neighbouring runs in the leaves that this command has changed, which keeps the number of
+    /// runs small relative to the list's length.
     pub(super) fn join<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -331,7 +337,7 @@ impl Sparse {
         (one, next): (Run, Run),
     ) -> Result<Run, Stop> {
         if one.is_near(&next) {
-            // Between them there is nothing.
+            // No other elements are stored between the two runs.
             return Ok(if one.count < next.count {
                 entries.shift(context, one, next.start - one.count)?.with(next)
             } else {
@@ -349,7 +355,8 @@ impl Sparse {
         Ok(one.with(Run { is_free_behind: true, ..next }))
     }
 
-    /// Writes the leaves that have changed. Answers what the metadata entry says: that the list is dense again, if it is.
+    /// Writes the changed leaves and returns the state for the metadata entry. This is the dense state if the
+    /// list has become dense again.
     pub(super) fn store<'r>(mut self, context: &mut Context<'_, 'r>, entries: Entries<'r>) -> Bytes {
         let mut gone = std::mem::take(&mut self.emptied);
         let dense = match &self.leaves[..] {
@@ -387,7 +394,7 @@ impl Sparse {
 }
 
 impl<'r> Entries<'r> {
-    /// Moves the elements of a run, to positions that may be some of their own.
+    /// Moves the elements of a run to the positions from `start` on. The old and new positions may overlap.
     fn shift(self, context: &mut Context<'_, 'r>, run: Run, start: u64) -> Result<Run, Stop> {
         let elements = self.current(context, run)?;
         let new = start..start + run.count;
@@ -399,7 +406,7 @@ impl<'r> Entries<'r> {
         Ok(Run { start, ..run })
     }
 
-    /// The elements of a run, as this command has left them.
+    /// Returns the elements of a run, including this command's changes.
     fn current(self, context: &Context<'_, '_>, run: Run) -> Result<Vec<Bytes>, Stop> {
         let count = usize::try_from(run.count).unwrap_or(usize::MAX);
         let range = self.range(Stretch { first: run.start, last: run.end() - 1, count });

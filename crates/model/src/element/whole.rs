@@ -1,4 +1,5 @@
-//! Collections as a whole, in whichever encoding they are stored: read into one buffer, and written in the encoding that their size asks for.
+//! Reading and writing whole collections. They are read into one buffer from either encoding, and written in
+//! the encoding appropriate for their size.
 
 use super::list::{LongList, position};
 use super::members::{Members, Shape};
@@ -11,16 +12,18 @@ use crate::view::{Record, TAG_LIST, TAG_PAGED, TAG_STRING, gone_since};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Bytes of an element's key before its rest.
+/// The length of an element's key without its suffix.
 const KEY_BYTES: usize = super::REST;
 
-/// Whether collections of the type with this tag can be expanded. All commands for such a type take both encodings.
+/// Returns whether collections of this type can be expanded. All commands for such a type support both
+/// encodings.
 fn is_expandable(tag: u8) -> bool {
     tag == TAG_LIST || Shape::of(tag).is_some()
 }
 
 impl<'r> Context<'_, 'r> {
-    /// The elements of a record that is a collection; those of an expanded one are gathered.
+    /// Returns the elements of the collection in `record`. Those of an expanded collection are read into one
+    /// buffer.
     pub(crate) fn elements_of(&self, key: &[u8], record: Record) -> Result<Packed, Stop> {
         if !Expanded::is(&record.value) {
             return read_packed(key, record);
@@ -110,7 +113,8 @@ impl<'r> Context<'_, 'r> {
         Ok(())
     }
 
-    /// How many elements have entries of their own, and the mean of their bytes, keys included, among the first `samples` (0: all).
+    /// Returns the number of separately stored elements and their mean size in bytes, including keys. The
+    /// mean is taken over the first `samples` elements, or over all if `samples` is 0.
     pub(crate) fn sampled(
         &self,
         key: &[u8],
@@ -136,7 +140,8 @@ impl<'r> Context<'_, 'r> {
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / seen.max(1)))
     }
 
-    /// Reads what a command is about to overwrite or delete, so that the elements of an expanded collection go with it.
+    /// Reads a key that the command is about to overwrite or delete, so that the elements of an expanded
+    /// collection are purged with it.
     pub(crate) fn replace(&self, key: &[u8]) -> Result<(), Stop> {
         if self.meta(key)?.is_some_and(|meta| meta.tag != TAG_STRING) {
             self.record(key)?;

@@ -1,4 +1,4 @@
-//! Registers of 6 bits, one behind the other, the lowest bits of each byte first:
+//! The dense encoding: consecutive registers of 6 bits, filling each byte from its lowest bit:
 //!
 //! ```text
 //! byte 0    byte 1    byte 2
@@ -10,7 +10,7 @@ use super::{REGISTERS, Registers};
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
 
-/// Bytes of all registers.
+/// The total size of the registers in bytes.
 pub(super) const BYTES: usize = REGISTERS * BITS / 8;
 
 pub(super) fn registers(body: &[u8]) -> Registers {
@@ -28,7 +28,7 @@ pub(super) fn from_registers(all: &Registers) -> Vec<u8> {
     fours.iter().flat_map(|[a, b, c, d]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]).collect()
 }
 
-/// Gives a register at least this value; true if it was lower.
+/// Raises a register to `rank`. Returns whether it was lower.
 pub(super) fn raise(body: &mut [u8], register: usize, rank: u8) -> bool {
     let (first, shift) = (register * BITS / 8, register * BITS % 8);
     let bytes = body.get_mut(first..).unwrap_or_default();

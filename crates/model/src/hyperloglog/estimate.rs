@@ -1,6 +1,6 @@
-//! How many different elements the registers have seen: the estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
-//! sketches" (2017, arXiv:1702.01284), algorithm 6. Redis uses it since 5.0. The order of the operations is that of the paper, since floating
-//! point numbers are to be rounded alike.
+//! Cardinality estimation from the registers, using algorithm 6 of Otmar Ertl, "New cardinality estimation
+//! algorithms for HyperLogLog sketches" (2017, arXiv:1702.01284), as Redis has since 5.0. The operations are
+//! in the same order as in the paper, so that floating-point rounding is identical.
 
 use super::{RANK_MAX, REGISTERS, Registers};
 use std::f64::consts::LN_2;
@@ -24,7 +24,8 @@ pub(super) fn count(registers: &Registers) -> u64 {
     (0.5 / LN_2 * m * m / sum).round() as u64
 }
 
-/// What the registers contribute that are still 0, `x` being their share: `x + Σ x^(2^k) · 2^(k−1)`.
+/// Returns the contribution of the registers that are still 0, where `x` is their fraction: `x + Σ x^(2^k) ·
+/// 2^(k−1)`.
 fn sigma(x: f64) -> f64 {
     if x >= 1.0 {
         return f64::INFINITY;
@@ -40,7 +41,8 @@ fn sigma(x: f64) -> f64 {
     }
 }
 
-/// What the registers contribute that are at their highest value, `x` being the share of the others: `(1 − x − Σ (1 − x^(2^−k))² · 2^−k) / 3`.
+/// Returns the contribution of the registers at the maximum value, where `x` is the fraction of the other
+/// registers: `(1 − x − Σ (1 − x^(2^−k))² · 2^−k) / 3`.
 fn tau(x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return 0.0;

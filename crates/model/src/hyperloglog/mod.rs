@@ -1,11 +1,12 @@
-//! HyperLogLogs in Redis' own format, so that what either wrote, the other one reads.
+//! HyperLogLogs in Redis' own format, so that Redis and Kvorum can read each other's values.
 //!
 //! ```text
 //! "HYLL" 4 · encoding 1 · unused 3 · count 8 · registers
 //! ```
 //!
-//! - Encoding 0, dense: 16,384 registers of 6 bits, see [`dense`]; 1, sparse: runs of equal registers, see [`sparse`].
-//! - Count: the last estimate, little-endian, or, if its highest bit is set, none that still holds.
+//! - Encoding: 0 is [`dense`], with 16,384 registers of 6 bits; 1 is [`sparse`], with runs of equal
+//!   registers.
+//! - Count: the cached estimate, little-endian. It is invalid if its highest bit is set.
 
 mod dense;
 mod estimate;
@@ -15,28 +16,28 @@ mod sparse;
 use bytes::Bytes;
 use sparse::Raised;
 
-/// Bits of an element's hash that choose its register.
+/// The number of bits of an element's hash that select its register.
 const REGISTER_BITS: u32 = 14;
 /// Number of registers.
 pub(crate) const REGISTERS: usize = 1 << REGISTER_BITS;
-/// Highest value of a register: the bits that do not choose it may all be zero.
+/// The maximum value of a register, reached when all remaining hash bits are zero.
 const RANK_MAX: u32 = u64::BITS - REGISTER_BITS + 1;
 
 const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
-/// The bit of the header's last byte that says that the count does not hold.
+/// The bit in the header's last byte that marks the cached count as invalid.
 const STALE: u8 = 0x80;
 
-/// Values of this length, header included, are the longest that stay sparse: the default of Redis' `hll-sparse-max-bytes`.
+/// The maximum size of a sparse value, including the header: the default of Redis' `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3_000;
 
-/// All registers, one a byte.
+/// All registers, one per byte.
 pub(crate) type Registers = [u8; REGISTERS];
 
-/// Why a string is of no use here.
+/// The reason why a string cannot be used as a HyperLogLog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The value is no HyperLogLog.
+    /// The value is not a HyperLogLog.
     Foreign,
     /// The runs do not add up to the number of registers.
     Damaged,
@@ -45,13 +46,13 @@ pub(crate) enum Fault {
 /// How registers are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encoding {
-    /// Each by itself.
+    /// Each register is stored individually.
     Dense,
-    /// As runs.
+    /// Registers are run-length encoded.
     Sparse,
 }
 
-/// A HyperLogLog that may change.
+/// A mutable HyperLogLog.
 #[derive(Debug, Clone)]
 pub(crate) struct HyperLogLog {
     header: [u8; HEADER_BYTES],
@@ -60,7 +61,7 @@ pub(crate) struct HyperLogLog {
 }
 
 impl HyperLogLog {
-    /// One without elements.
+    /// Creates an empty HyperLogLog.
     pub(crate) fn new() -> HyperLogLog {
         let header = *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0";
         HyperLogLog { header, encoding: Encoding::Sparse, body: sparse::empty() }
@@ -77,7 +78,7 @@ impl HyperLogLog {
         Ok(HyperLogLog { header: *header, encoding, body: body.to_vec() })
     }
 
-    /// The string that holds it, after a change: the count that was known does not hold any more.
+    /// Serializes the HyperLogLog after a change, marking the cached count as invalid.
     pub(crate) fn changed(mut self) -> Bytes {
         if let Some(last) = self.header.last_mut() {
             *last |= STALE;
@@ -85,7 +86,7 @@ impl HyperLogLog {
         self.unchanged()
     }
 
-    /// The string that holds it, with the count that was known.
+    /// Serializes the HyperLogLog, keeping the cached count.
     pub(crate) fn unchanged(self) -> Bytes {
         Bytes::from([&self.header[..], &self.body].concat())
     }
@@ -94,7 +95,7 @@ impl HyperLogLog {
         self.encoding
     }
 
-    /// The count that its writer has left in it, if that still holds.
+    /// Returns the cached count from the header, if it is valid.
     pub(crate) fn known_count(&self) -> Option<u64> {
         let count = u64::from_le_bytes(*self.header.last_chunk()?);
         (count >> (u64::BITS - 1) == 0).then_some(count)
@@ -108,16 +109,16 @@ impl HyperLogLog {
         }
     }
 
-    /// Counts an element; true if that changed a register.
+    /// Adds an element. Returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> Result<bool, Fault> {
         let hash = hash::hash(element);
         let register = (hash & (REGISTERS as u64 - 1)) as usize;
-        // The number of the lowest bit that is set, among those that did not choose the register.
+        // The rank is the 1-based position of the lowest set bit among the remaining hash bits.
         let rank = (hash >> REGISTER_BITS).trailing_zeros() + 1;
         self.raise(register, rank.min(RANK_MAX) as u8)
     }
 
-    /// Gives a register at least this value; true if it was lower.
+    /// Raises a register to `rank`. Returns whether it was lower.
     pub(crate) fn raise(&mut self, register: usize, rank: u8) -> Result<bool, Fault> {
         if self.encoding == Encoding::Sparse {
             match sparse::raise(&mut self.body, register, rank, SPARSE_BYTES_MAX - HEADER_BYTES) {
@@ -130,7 +131,7 @@ impl HyperLogLog {
         Ok(dense::raise(&mut self.body, register, rank))
     }
 
-    /// Stores each register by itself from now on.
+    /// Converts to the dense encoding.
     pub(crate) fn make_dense(&mut self) -> Result<(), Fault> {
         if self.encoding == Encoding::Sparse {
             self.body = dense::from_registers(&self.registers()?);
@@ -140,18 +141,18 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// The runs of a sparse one as text, for people.
+    /// Returns a human-readable description of the runs, if the encoding is sparse.
     pub(crate) fn runs(&self) -> Option<String> {
         (self.encoding == Encoding::Sparse).then(|| sparse::describe(&self.body))
     }
 }
 
-/// About how many different elements there are in the registers.
+/// Estimates the number of distinct elements from the registers.
 pub(crate) fn count(registers: &Registers) -> u64 {
     estimate::count(registers)
 }
 
-/// Raises each of `registers` to that of `other`: together they count the union.
+/// Sets each register to its maximum with that of `other`, so that the result counts the union.
 pub(crate) fn merge(registers: &mut Registers, other: &Registers) {
     registers.iter_mut().zip(other).for_each(|(register, other)| *register = (*register).max(*other));
 }
@@ -162,7 +163,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// However registers come to their values, and however they are stored: each holds the highest that it was given.
+        /// Each register holds the highest rank that it was given, regardless of update order and encoding.
         #[test]
         fn registers_hold_the_highest_rank(
             raises in prop::collection::vec((prop_oneof![0..40usize, 0..REGISTERS, Just(REGISTERS - 1)], 1..=51u8), 0..600),
@@ -185,7 +186,7 @@ mod tests {
             prop_assert!(sketch.encoding() == Encoding::Dense || stored.len() <= SPARSE_BYTES_MAX);
         }
 
-        /// Strings that only look like one are refused or read, never more than that.
+        /// Arbitrary runs after a valid header are either rejected or read, and never cause a panic.
         #[test]
         fn any_runs_are_looked_at(runs in prop::collection::vec(any::<u8>(), 0..40), register in 0..REGISTERS, rank in 1..=51u8) {
             let value = [&b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0"[..], &runs].concat();

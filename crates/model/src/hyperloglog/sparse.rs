@@ -1,4 +1,4 @@
-//! Runs of equal registers:
+//! The sparse encoding: runs of equal registers:
 //!
 //! ```text
 //! 00llllll            l + 1 registers are 0: up to 64
@@ -12,10 +12,10 @@ use std::fmt::Write;
 const SHORT_ZEROS_MAX: usize = 64;
 const EQUAL_MAX: usize = 4;
 const RANK_MAX: u8 = 32;
-/// Runs that are checked after a change, from the one before it on, to join neighbours with equal values.
+/// The number of runs examined for merging after a change, starting with the one before the changed run.
 const JOINED_RUNS_MAX: usize = 5;
 
-/// A run and the bytes that it takes.
+/// A run of equal registers, and its encoded size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
     rank: u8,
@@ -35,7 +35,7 @@ impl Run {
         })
     }
 
-    /// Appends a run of so many registers; none for 0.
+    /// Appends a run of `registers` registers. Appends nothing if that is 0.
     fn write(into: &mut Vec<u8>, rank: u8, registers: usize) {
         let Some(length) = registers.checked_sub(1) else { return };
         if rank > 0 {
@@ -48,14 +48,14 @@ impl Run {
     }
 }
 
-/// All registers 0.
+/// Returns the encoding in which all registers are 0.
 pub(super) fn empty() -> Vec<u8> {
     let mut runs = Vec::with_capacity(2);
     Run::write(&mut runs, 0, REGISTERS);
     runs
 }
 
-/// The runs, each with the place where it begins; ends early where one is cut off.
+/// Iterates over the runs with their byte offsets. Stops at a truncated run.
 fn walk(runs: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -65,7 +65,7 @@ fn walk(runs: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     })
 }
 
-/// All registers; `None` if the runs make up more or fewer.
+/// Decodes all registers. Returns `None` if the runs do not add up to the number of registers.
 pub(super) fn registers(runs: &[u8]) -> Option<Registers> {
     let (mut all, mut filled, mut read) = ([0; REGISTERS], 0, 0);
     for (at, run) in walk(runs) {
@@ -76,18 +76,19 @@ pub(super) fn registers(runs: &[u8]) -> Option<Registers> {
     (filled == REGISTERS && read == runs.len()).then_some(all)
 }
 
-/// What became of an attempt to raise a register.
+/// The result of an attempt to raise a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Raised {
     /// The register was lower.
     Yes,
-    /// The register was as high already.
+    /// The register was already at least as high.
     No,
-    /// Runs can't express the new value, or would take more bytes than allowed. Nothing has changed.
+    /// The sparse encoding cannot represent the new value, or would exceed the size limit. Nothing has
+    /// changed.
     NoRoom,
 }
 
-/// Gives a register at least this value. `None` if no run has it.
+/// Raises a register to `rank`. Returns `None` if no run contains the register.
 pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: usize) -> Option<Raised> {
     if rank > RANK_MAX {
         return Some(Raised::NoRoom);
@@ -103,7 +104,7 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
     if run.rank >= rank {
         return Some(Raised::No);
     }
-    // The run falls apart: what is before the register, the register, what is behind it.
+    // Split the run in three: the registers before this one, the register itself, and those after it.
     let mut parts = Vec::with_capacity(5);
     Run::write(&mut parts, run.rank, register - first);
     Run::write(&mut parts, rank, 1);
@@ -116,7 +117,8 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
     Some(Raised::Yes)
 }
 
-/// Joins runs of equal registers from the one at `at` on, as far as Redis does: equal sets of registers are to be equal strings.
+/// Merges adjacent runs of equal registers, starting at offset `at`. It merges exactly as far as Redis does,
+/// so that the same registers yield the same string.
 fn join(runs: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_RUNS_MAX {
         let Some(run) = runs.get(at..).and_then(Run::read) else { return };

@@ -1,12 +1,13 @@
-//! The encodings in which Redis keeps a small collection as one string, and writes it so: listpack, ziplist, zipmap, intset. Each reader gives all elements
-//! in order to `each`, and fails unless the string is exactly that.
+//! Readers for the encodings in which Redis stores and dumps a small collection as a single string: listpack,
+//! ziplist, zipmap and intset. Each reader passes all elements in order to `each`, and fails if the string is
+//! malformed or has trailing bytes.
 
 use super::{Read, Unreadable, listpack};
 
-/// Takes an element.
+/// A callback that receives one element.
 pub(super) type Each<'e> = &'e mut dyn FnMut(&[u8]) -> Read<()>;
 
-/// Cuts the first bytes off.
+/// Splits the first `N` bytes off `rest`.
 fn take<'b, const N: usize>(rest: &mut &'b [u8]) -> Read<&'b [u8; N]> {
     let (first, others) = rest.split_first_chunk().ok_or(Unreadable::Damaged)?;
     *rest = others;
@@ -23,7 +24,7 @@ fn integer(number: i64, each: Each<'_>) -> Read<()> {
     each(number.to_string().as_bytes())
 }
 
-/// A number of three bytes, the lowest first.
+/// Decodes a signed 24-bit little-endian integer.
 fn of_three([low, middle, high]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, low, middle, high]) >> 8)
 }
@@ -32,16 +33,17 @@ fn length(bytes: [u8; 4]) -> Read<usize> {
     usize::try_from(u32::from_le_bytes(bytes)).map_err(|_| Unreadable::Damaged)
 }
 
-/// The end of a blob, and the number of elements that it says it has: `unknown` says nothing.
+/// Checks the end of a blob: no bytes may remain, and the number of elements read must equal the count in the
+/// header, unless that is `UNKNOWN`.
 fn ends(rest: &[u8], counted: u16, told: u16) -> Read<()> {
     const UNKNOWN: u16 = u16::MAX;
     if rest.is_empty() && (told == UNKNOWN || told == counted) { Ok(()) } else { Err(Unreadable::Damaged) }
 }
 
-/// The byte behind the last element of listpacks, ziplists and zipmaps.
+/// The terminator of listpacks, ziplists and zipmaps.
 const END: u8 = 0xff;
 
-/// Reads a listpack: bytes in all (u32) · elements (u16) · elements · 255.
+/// Reads a listpack: total bytes (u32) · element count (u16) · elements · 255.
 pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
     let mut rest = blob;
     if length(*take(&mut rest)?)? != blob.len() {
@@ -76,7 +78,7 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
             END => return ends(rest, count, told),
             _ => return Err(Unreadable::Damaged),
         }
-        // Its length stands behind it, for those who come from the other end.
+        // Each element is followed by its length, for backward traversal.
         let (behind, bytes) = listpack::length_behind(element.len() - rest.len());
         let behind = behind.get(..bytes).unwrap_or_default();
         if cut(&mut rest, bytes)? != behind {
@@ -86,7 +88,8 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
     }
 }
 
-/// Reads a ziplist: bytes in all (u32) · place of the last element (u32) · elements (u16) · elements · 255.
+/// Reads a ziplist: total bytes (u32) · offset of the last element (u32) · element count (u16) · elements ·
+/// 255.
 pub(super) fn ziplist(blob: &[u8], each: Each<'_>) -> Read<()> {
     let mut rest = blob;
     if length(*take(&mut rest)?)? != blob.len() {
@@ -96,7 +99,7 @@ pub(super) fn ziplist(blob: &[u8], each: Each<'_>) -> Read<()> {
     let told = u16::from_le_bytes(*take(&mut rest)?);
     let mut count = 0u16;
     loop {
-        // The length of the element before it.
+        // Skip the length of the previous element.
         match *take(&mut rest)? {
             [END] => return ends(rest, count, told),
             [0xfe] => _ = take::<4>(&mut rest)?,
@@ -126,9 +129,11 @@ pub(super) fn ziplist(blob: &[u8], each: Each<'_>) -> Read<()> {
     }
 }
 
-/// Reads a zipmap, in which hashes were kept until Redis 2.6: fields (u8) · length · field · length · spare bytes (u8) · value · spare bytes · … · 255.
+/// Reads a zipmap, the encoding of hashes before Redis 2.6: field count (u8) · length · field · length ·
+/// number of spare bytes (u8) · value · spare bytes · … · 255.
 pub(super) fn zipmap(blob: &[u8], each: Each<'_>) -> Read<()> {
-    /// Says that the length stands in the next four bytes; as a number of fields, that there are as many or more.
+    /// As a length, means that the real length is in the next four bytes. As a field count, means 254 or
+    /// more.
     const LONG: u8 = 254;
     let mut rest = blob;
     let [told] = *take(&mut rest)?;
@@ -151,7 +156,7 @@ pub(super) fn zipmap(blob: &[u8], each: Each<'_>) -> Read<()> {
     }
 }
 
-/// Reads an intset: bytes of each number (u32) · numbers (u32) · numbers, the lowest first.
+/// Reads an intset: bytes per integer (u32) · count (u32) · integers in ascending order.
 pub(super) fn intset(blob: &[u8], each: Each<'_>) -> Read<()> {
     let mut rest = blob;
     let (width, count) = (length(*take(&mut rest)?)?, length(*take(&mut rest)?)?);

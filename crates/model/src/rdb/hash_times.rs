@@ -1,4 +1,5 @@
-//! Hashes with fields that expire by themselves, as Redis 7.4 writes them. Times are Unix milliseconds, little-endian.
+//! Hashes whose fields have their own expiry, in the format of Redis 7.4. Times are Unix milliseconds,
+//! little-endian.
 //!
 //! ```text
 //! small   25 · earliest time 8 · listpack of field, value, time, …        by time; 0 is none, and comes last
@@ -15,7 +16,7 @@ use crate::number::parse_u64;
 use crate::packed::Packed;
 use bytes::Bytes;
 
-/// The payload of a hash of which these fields have a due time: one at least.
+/// Returns the payload of a hash whose fields have the expiry times `times`, which must not be empty.
 pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     let earliest = times.values().copied().min().unwrap_or(0);
     let mut body = room_for(all.bytes() + all.bytes() / 4 + 9 * all.len());
@@ -45,7 +46,7 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     seal_as(body, VERSION_WITH_TIMES)
 }
 
-/// Reads the fields with their values; puts the due times into `times`.
+/// Reads the fields and their values, and stores their expiry times in `times`.
 pub(super) fn with_times(kind: u8, from: &mut Reader<'_>, times: &mut DueTimes, push: Each<'_>) -> Read<()> {
     let earliest = u64::from_le_bytes(from.fixed()?);
     if kind == kind::HASH_WITH_TIMES {

@@ -5,7 +5,7 @@ use super::{kind, room_for, save, seal, unseal};
 use crate::error::ErrorReply;
 use bytes::Bytes;
 
-/// What `FUNCTION DUMP` answers, of the texts of all libraries.
+/// Returns the reply to `FUNCTION DUMP`, given the source texts of all libraries.
 pub fn dumped_libraries<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Bytes {
     let mut body = room_for(0);
     for text in texts {
@@ -15,7 +15,8 @@ pub fn dumped_libraries<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Bytes {
     seal(body)
 }
 
-/// The texts in what `FUNCTION RESTORE` gets. `bytes_max`: what they may have together if they are compressed.
+/// Returns the source texts in a `FUNCTION RESTORE` payload. `bytes_max` limits the total size of the
+/// decompressed texts.
 pub fn restored_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, ErrorReply> {
     let mut reader = Reader::new(unseal(payload)?, bytes_max);
     let mut texts = Vec::new();

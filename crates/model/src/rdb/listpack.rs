@@ -1,11 +1,12 @@
-//! Writes listpacks, byte for byte as Redis does: see [`blobs::listpack`](super::blobs::listpack) for how they are laid out.
+//! Writes listpacks that are byte-identical to those of Redis. See
+//! [`blobs::listpack`](super::blobs::listpack) for the layout.
 
 use crate::number::parse_i64;
 
-/// Bytes in all, and number of elements.
+/// The size of the header: total bytes and element count.
 const HEADER_BYTES: usize = 6;
 
-/// Bytes of the longest length behind an element.
+/// The maximum size of the length that follows an element, in bytes.
 const LENGTH_BYTES_MAX: usize = 5;
 
 /// A listpack that is being written.
@@ -14,7 +15,8 @@ pub(super) struct Listpack {
     count: usize,
 }
 
-/// The length that stands behind an element of so many bytes, read from its end: seven bits a byte, the highest in front; and its bytes.
+/// Encodes the length that follows an element of `bytes` bytes, and returns it with its size. It is read
+/// backwards, and has seven bits per byte, most significant first.
 pub(super) fn length_behind(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize) {
     let width = match bytes {
         0..=127 => 1,
@@ -40,12 +42,12 @@ impl Listpack {
         self.count == 0
     }
 
-    /// Bytes that it has when it is finished.
+    /// Returns the size that the finished listpack will have, in bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() + 1
     }
 
-    /// Adds an element: as a number, if it is one.
+    /// Appends an element, encoded as an integer if it is one.
     pub(super) fn push(&mut self, element: &[u8]) {
         let begin = self.bytes.len();
         match parse_i64(element) {
@@ -86,7 +88,7 @@ impl Listpack {
         self.bytes.extend_from_slice(text);
     }
 
-    /// The whole listpack.
+    /// Writes the terminator and the header, and returns the listpack.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(0xff);
         let bytes = u32::try_from(self.bytes.len()).unwrap_or(u32::MAX).to_le_bytes();

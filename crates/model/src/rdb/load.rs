@@ -1,4 +1,4 @@
-//! Reads a value that some release of Redis has written.
+//! Reads values dumped by any supported release of Redis.
 
 use super::blobs::{Each, intset, listpack, ziplist, zipmap};
 use super::hash_times::with_times;
@@ -14,21 +14,21 @@ use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_S
 use bytes::Bytes;
 use std::collections::HashSet;
 
-/// What may be decompressed for one collection at least, in bytes.
+/// The minimum limit for the decompressed size of one collection, in bytes.
 const COLLECTION_BYTES_MAX: usize = 8 * crate::PACKED_BYTES_MAX;
 
-/// Pieces of a list: an element by itself, or a listpack.
+/// The kinds of list nodes: a single element, or a listpack.
 const PLAIN_PIECE: u64 = 1;
 const PACKED_PIECE: u64 = 2;
 
-/// A value, as it is kept here.
+/// A loaded value, in Kvorum's encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Loaded {
     pub(crate) value: Bytes,
     pub(crate) tag: u8,
-    /// Of fields of a hash that expire by themselves.
+    /// The expiry times of the fields, for a hash that has any.
     pub(crate) times: DueTimes,
-    /// A stream, which has no value.
+    /// The contents of a stream. `value` is empty in that case.
     pub(crate) stream: Option<DumpedStream>,
 }
 
@@ -38,7 +38,7 @@ impl Loaded {
     }
 }
 
-/// Reads the payload of a value. A string may be decompressed to `string_bytes_max`.
+/// Reads the payload of a value. `string_bytes_max` limits the decompressed size of a string.
 pub(crate) fn load_value(payload: &[u8], string_bytes_max: usize) -> Result<Loaded, ErrorReply> {
     body(unseal(payload)?, string_bytes_max).map_err(|why| why.told("ERR Bad data format"))
 }
@@ -74,7 +74,7 @@ fn body(body: &[u8], string_bytes_max: usize) -> Read<Loaded> {
     if !reader.is_at_end() {
         return Err(Unreadable::Damaged);
     }
-    // Without elements there is no collection.
+    // An empty collection is not valid.
     let all = all.into_packed(None).map_err(Unreadable::Refused)?;
     let value = Some(all.value()).filter(|_| !all.is_empty()).ok_or(Unreadable::Damaged)?;
     let is_right = match tag {
@@ -91,7 +91,7 @@ fn are_distinct<'e>(mut names: impl Iterator<Item = &'e [u8]>) -> bool {
     names.all(|name| seen.insert(name))
 }
 
-/// Reads the elements of a collection, scores behind their members. Answers the tag of its type.
+/// Reads the elements of a collection, with each score after its member. Returns the tag of its type.
 fn collection(kind: u8, from: &mut Reader<'_>, all: &mut Packer) -> Read<u8> {
     let mut push = |element: &[u8]| {
         all.push(element);
@@ -127,7 +127,7 @@ fn collection(kind: u8, from: &mut Reader<'_>, all: &mut Packer) -> Read<u8> {
     }
 }
 
-/// As many times `width` strings as stands before them.
+/// Reads a count `n` followed by `n × width` strings.
 fn strings(from: &mut Reader<'_>, width: u64, push: Each<'_>) -> Read<()> {
     for _ in 0..from.length()?.checked_mul(width).ok_or(Unreadable::Damaged)? {
         push(&from.string()?)?;
@@ -135,10 +135,10 @@ fn strings(from: &mut Reader<'_>, width: u64, push: Each<'_>) -> Read<()> {
     Ok(())
 }
 
-/// Members of a sorted set, each with its score behind it.
+/// Reads the members of a sorted set, each followed by its score.
 fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     let mut is_score = false;
-    // In one piece, scores are texts.
+    // In ziplists and listpacks, scores are stored as text.
     let mut either = |element: &[u8]| {
         let score = is_score.then(|| parse(element).ok_or(Unreadable::Damaged)).transpose()?;
         is_score = !is_score;
@@ -165,7 +165,7 @@ fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     }
 }
 
-/// Members and scores, as a sorted set has them.
+/// Validates pairs of member and score, and packs them as a sorted set.
 fn sorted(all: &Packed) -> Read<Bytes> {
     let mut entries: Vec<Entry<'_>> =
         all.pairs().map(|(member, score)| Entry::read((score, member))).collect();

@@ -1,12 +1,14 @@
-//! LZF, with which Redis compresses strings. Only read: what is sent uncompressed is read as well.
+//! Decompression of LZF, which Redis uses for strings. There is no compressor, because Redis also accepts
+//! uncompressed strings.
 
-/// Control bytes below this stand before bytes to be taken as they are; others say what to repeat.
+/// Control bytes below this value precede literal bytes; the others start a back-reference.
 const LITERALS: u8 = 32;
 
-/// The length, in the highest three bits of a control byte, behind which another byte adds to it.
+/// The length value, in the top three bits of a control byte, which means that the next byte is added to the
+/// length.
 const LONG: usize = 7;
 
-/// The bytes that were compressed: `length` of them; `None` if they are not that.
+/// Decompresses `input`. Returns `None` unless it is valid and yields exactly `length` bytes.
 pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(length);
     while let Some((control, rest)) = input.split_first() {
@@ -24,7 +26,7 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     (output.len() == length).then_some(output)
 }
 
-/// Adds bytes that stood before. Answers the input behind.
+/// Appends the bytes of a back-reference to `output`. Returns the remaining input.
 fn repeat<'i>(output: &mut Vec<u8>, control: usize, mut rest: &'i [u8]) -> Option<&'i [u8]> {
     let mut next = || {
         let (first, others) = rest.split_first()?;
@@ -38,7 +40,7 @@ fn repeat<'i>(output: &mut Vec<u8>, control: usize, mut rest: &'i [u8]) -> Optio
     let distance = ((control & 0x1f) << 8) + next()? + 1;
     let from = output.len().checked_sub(distance)?;
     while count > 0 {
-        // What is repeated may reach into what is being added.
+        // The referenced bytes may overlap the bytes being appended.
         let piece = count.min(output.len() - from);
         output.extend_from_within(from..from + piece);
         count -= piece;

@@ -6,10 +6,11 @@
 //!         | 245 · string · 245 · string · …                             of libraries of functions: their texts
 //! ```
 //!
-//! What is written are the types that Redis 7.0 writes for the same value, and 7.4 for hashes with fields that expire by themselves; what is read are also
-//! those of all releases before it, and the packed sets of 7.2.
-//! [`load`] and [`save`] have a function for each type; [`blobs`] reads the encodings in which Redis keeps small collections, [`listpack`] writes
-//! the one of today.
+//! Values are written with the types that Redis 7.0 uses for them, or Redis 7.4 for hashes with field expiry.
+//! The reader also accepts the types of all earlier releases, and the listpack-encoded sets of 7.2.
+//!
+//! [`load`] and [`save`] have a function for each type. [`blobs`] reads the encodings that Redis uses for
+//! small collections, and [`listpack`] writes the current one.
 
 mod blobs;
 mod hash_times;
@@ -31,21 +32,22 @@ use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc};
 
-/// The version that payloads are written with: that of Redis 7.0, which all later ones read.
+/// The RDB version of written payloads: that of Redis 7.0, which all later releases can read.
 const VERSION: u16 = 10;
 
-/// That of Redis 7.4, the first with due times of fields.
+/// The RDB version of Redis 7.4, the first with expiry times for hash fields.
 const VERSION_WITH_TIMES: u16 = 12;
 
-/// The newest version that is read, of Redis 8.8: it has brought types of values, which are refused, and changed none.
+/// The newest accepted RDB version, that of Redis 8.8. It added value types, which are rejected, but changed
+/// no existing ones.
 const VERSION_READ_MAX: u16 = 14;
 
-/// Version and checksum.
+/// The size of the footer: version and checksum.
 const FOOTER_BYTES: usize = 10;
 
 static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
-/// The types of values, as their first byte tells them.
+/// The value types, identified by the first byte of a body.
 mod kind {
     pub(super) const STRING: u8 = 0;
     pub(super) const LIST: u8 = 1;
@@ -71,7 +73,7 @@ mod kind {
     pub(super) const LIBRARY: u8 = 245;
 }
 
-/// How a string is encoded, in the low six bits of a length whose highest two are set.
+/// Special string encodings, stored in the low six bits of a length byte whose top two bits are set.
 mod special {
     pub(super) const INT8: u8 = 0;
     pub(super) const INT16: u8 = 1;
@@ -79,17 +81,17 @@ mod special {
     pub(super) const COMPRESSED: u8 = 3;
 }
 
-/// Why a body can't be read.
+/// The reason why a body cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// It ends too early, goes on behind its end, or says what can't be.
+    /// The body is truncated, has trailing bytes, or is otherwise invalid.
     Damaged,
-    /// It is whole, but can't be here: the error says why.
+    /// The body is valid but cannot be stored, for the reason in the error.
     Refused(ErrorReply),
 }
 
 impl Unreadable {
-    /// What a client is told; `damaged` of a body that is.
+    /// Converts to the error for the client. `damaged` is the text for a damaged body.
     fn told(self, damaged: &'static str) -> ErrorReply {
         match self {
             Unreadable::Damaged => ErrorReply::new(damaged),
@@ -105,7 +107,7 @@ fn too_large(bytes_max: usize) -> Unreadable {
     Unreadable::Refused(ErrorReply::new(text).because_of(Cause::TooLarge))
 }
 
-/// Puts version and checksum behind a body.
+/// Appends the version and checksum to a body.
 pub(crate) fn seal(body: Vec<u8>) -> Bytes {
     seal_as(body, VERSION)
 }
@@ -117,7 +119,7 @@ fn seal_as(mut body: Vec<u8>, version: u16) -> Bytes {
     body.into()
 }
 
-/// The body of a payload whose version is known and whose checksum is right.
+/// Checks the version and checksum of a payload and returns its body.
 pub(crate) fn unseal(payload: &[u8]) -> Result<&[u8], ErrorReply> {
     let wrong = || ErrorReply::new("ERR DUMP payload version or checksum are wrong");
     let (summed, checksum) = payload.split_last_chunk::<8>().ok_or_else(wrong)?;
@@ -127,7 +129,7 @@ pub(crate) fn unseal(payload: &[u8]) -> Result<&[u8], ErrorReply> {
     if is_right { Ok(body) } else { Err(wrong()) }
 }
 
-/// What a body has before its footer is added.
+/// Allocates a buffer for a body of `bytes` bytes and its footer.
 fn room_for(bytes: usize) -> Vec<u8> {
     Vec::with_capacity(bytes.saturating_add(FOOTER_BYTES))
 }

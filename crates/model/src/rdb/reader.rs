@@ -1,9 +1,10 @@
-//! Lengths, strings and doubles of a payload, one after the other.
+//! Sequential decoding of the lengths, strings and doubles in a payload.
 
 use super::{Read, Unreadable, lzf, special, too_large};
 use std::borrow::Cow;
 
-/// What is left of a body. Nothing is allocated for a length before the bytes are there, and all that is decompressed has a limit together.
+/// A cursor over the unread part of a body. It allocates nothing for a length before the bytes are known to
+/// be present, and limits the total size of decompressed data.
 pub(super) struct Reader<'p> {
     rest: &'p [u8],
     /// Bytes that may still be decompressed.
@@ -11,14 +12,14 @@ pub(super) struct Reader<'p> {
     bytes_max: usize,
 }
 
-/// A length, or how a string is encoded instead of having one.
+/// A length, or the marker of a special string encoding in its place.
 enum Length {
     Plain(u64),
     Special(u8),
 }
 
 impl<'p> Reader<'p> {
-    /// One that decompresses `bytes_max` at most.
+    /// Creates a reader that decompresses at most `bytes_max` bytes in total.
     pub(super) fn new(rest: &'p [u8], bytes_max: usize) -> Reader<'p> {
         Reader { rest, bytes_left: bytes_max, bytes_max }
     }
@@ -57,7 +58,7 @@ impl<'p> Reader<'p> {
         })
     }
 
-    /// A number of things that follow.
+    /// Reads a length or count.
     pub(super) fn length(&mut self) -> Read<u64> {
         match self.either_length()? {
             Length::Plain(length) => Ok(length),
@@ -65,7 +66,7 @@ impl<'p> Reader<'p> {
         }
     }
 
-    /// A string, in whichever way it is encoded.
+    /// Reads a string in any encoding.
     pub(super) fn string(&mut self) -> Read<Cow<'p, [u8]>> {
         let kind = match self.either_length()? {
             Length::Plain(length) => return self.bytes(length).map(Cow::Borrowed),
@@ -89,7 +90,7 @@ impl<'p> Reader<'p> {
         lzf::decompress(input, length).ok_or(Unreadable::Damaged)
     }
 
-    /// A double as text, the way of the first releases.
+    /// Reads a double stored as text, as early Redis releases wrote it.
     pub(super) fn double_text(&mut self) -> Read<f64> {
         match self.byte()? {
             253 => Err(Unreadable::Damaged),

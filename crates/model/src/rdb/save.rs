@@ -8,19 +8,19 @@ use crate::packed::Packed;
 use crate::view::{TAG_HASH, TAG_SET, TAG_SORTED_SET};
 use bytes::Bytes;
 
-/// Bytes of the longest element of a hash or sorted set in one piece.
+/// The maximum size of an element of a listpack-encoded hash or sorted set, in bytes.
 const ELEMENT_BYTES_MAX: usize = 64;
-/// Fields of a hash in one piece.
+/// The maximum number of fields of a listpack-encoded hash.
 const FIELDS_MAX: usize = 512;
-/// Members of a sorted set in one piece.
+/// The maximum number of members of a listpack-encoded sorted set.
 const MEMBERS_MAX: usize = 128;
-/// Members of a set of integers.
+/// The maximum number of members of an intset.
 const INTEGERS_MAX: usize = 512;
-/// Bytes of a piece of a list, unless one element has more.
+/// The maximum size of a list node in bytes, unless a single element is larger.
 const PIECE_BYTES_MAX: usize = 8 * 1024;
-/// Before a piece of a list that is a listpack.
+/// The marker of a list node that is a listpack.
 const PACKED_PIECE: u8 = 2;
-/// The longest text of a number that is written as one.
+/// The maximum length of a string that is encoded as an integer.
 const NUMBER_BYTES_MAX: usize = 11;
 
 /// The payload of a string.
@@ -43,12 +43,12 @@ pub(crate) fn save_collection(all: &Packed, tag: u8) -> Bytes {
     seal(body)
 }
 
-/// Whether a collection is one piece for Redis.
+/// Returns whether Redis would encode the collection as one listpack.
 fn is_small(all: &Packed, size_max: usize) -> bool {
     all.len() / 2 <= size_max && all.iter().all(|element| element.len() <= ELEMENT_BYTES_MAX)
 }
 
-/// Whether a hash is one piece for Redis.
+/// Returns whether Redis would encode the hash as one listpack.
 pub(super) fn is_small_hash(all: &Packed) -> bool {
     is_small(all, FIELDS_MAX)
 }
@@ -149,7 +149,7 @@ fn intset(mut integers: Vec<i64>) -> Vec<u8> {
 }
 
 fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
-    // A score has eight bytes here.
+    // Packed scores are eight bytes long, so they always pass the size check.
     if is_small(all, MEMBERS_MAX) {
         body.push(kind::SORTED_SET_LISTPACK);
         let scores: Vec<String> = entries(all).map(|entry| crate::float::double_text(entry.score)).collect();
@@ -158,7 +158,7 @@ fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
     }
     body.push(kind::SORTED_SET);
     length(body, all.len() / 2);
-    // The highest first, so that Redis adds each at the front.
+    // Write the highest score first, so that Redis can insert each member at the front.
     let all: Vec<_> = entries(all).collect();
     for entry in all.iter().rev() {
         string(body, entry.member);

@@ -21,20 +21,20 @@ use super::{Read, Unreadable, kind, room_for, seal};
 use crate::number::parse_i64;
 use bytes::Bytes;
 
-/// Redis' defaults for one listpack.
+/// Redis' default limits for one listpack.
 const PIECE_ENTRIES_MAX: usize = 100;
 const PIECE_BYTES_MAX: usize = 4096;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// An id: the upper half are its milliseconds, the lower one is its sequence number.
+/// An entry id: milliseconds in the upper half, the sequence number in the lower half.
 pub(crate) type EntryId = u128;
 
-/// What a payload says of a stream.
+/// The contents of a stream in a payload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct DumpedStream {
-    /// By id, each with its fields and values in turn.
+    /// The entries in id order, each with alternating fields and values.
     pub(crate) entries: Vec<(EntryId, Vec<Vec<u8>>)>,
     pub(crate) last_id: EntryId,
     pub(crate) max_deleted_id: EntryId,
@@ -49,7 +49,7 @@ pub(crate) struct DumpedGroup {
     pub(crate) last_id: EntryId,
     pub(crate) entries_read: Option<u64>,
     pub(crate) consumers: Vec<DumpedConsumer>,
-    /// By id.
+    /// The pending entries in id order.
     pub(crate) pending: Vec<DumpedPending>,
 }
 
@@ -61,11 +61,11 @@ pub(crate) struct DumpedConsumer {
     pub(crate) active_at: Option<u64>,
 }
 
-/// An entry that a consumer has got and not acknowledged.
+/// An entry that was delivered to a consumer and has not been acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct DumpedPending {
     pub(crate) id: EntryId,
-    /// The place of its consumer among those of the group.
+    /// The index of the entry's consumer in the group's `consumers`.
     pub(crate) consumer: usize,
     pub(crate) delivered_at: u64,
     pub(crate) deliveries: u64,
@@ -115,7 +115,7 @@ fn string_of_id(body: &mut Vec<u8>, id: EntryId) {
 fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
     string(body, &group.name);
     id(body, group.last_id);
-    // An unknown number is −1.
+    // An unknown count is stored as −1.
     number(body, group.entries_read.unwrap_or(u64::MAX));
     length(body, group.pending.len());
     for pending in &group.pending {
@@ -136,7 +136,7 @@ fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
     }
 }
 
-/// The listpacks of entries, each with the id of its first one.
+/// Packs the entries into listpacks, and returns each with the id of its first entry.
 fn pieces(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<(EntryId, Vec<u8>)> {
     let (mut pieces, mut rest) = (Vec::new(), entries);
     while let Some((first, _)) = rest.first() {
@@ -146,7 +146,7 @@ fn pieces(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<(EntryId, Vec<u8>)> {
             bytes += size(words);
             bytes <= PIECE_BYTES_MAX
         });
-        // One that is longer has a listpack of its own.
+        // An entry that exceeds the size limit gets a listpack of its own.
         let (these, behind) = rest.split_at(fitting.count().max(1));
         pieces.push((*first, piece(these)));
         rest = behind;
@@ -181,7 +181,7 @@ fn piece(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<u8> {
     piece.finish()
 }
 
-/// Reads a stream behind its type.
+/// Reads a stream whose type byte has already been consumed.
 pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
     let mut entries = Vec::new();
     for _ in 0..from.length()? {
@@ -192,7 +192,7 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
     let is_newer = kind != kind::STREAM_OF_5;
     let (mut max_deleted_id, mut entries_added) = (0, count);
     if is_newer {
-        // The first id is that of the first entry.
+        // Skip the first id: it equals the id of the first entry.
         read_id(from)?;
         (max_deleted_id, entries_added) = (read_id(from)?, from.length()?);
     }
@@ -225,13 +225,13 @@ fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
     for _ in 0..from.length()? {
         let id = EntryId::from_be_bytes(from.fixed()?);
         let delivered_at = u64::from_le_bytes(from.fixed()?);
-        // Below it becomes known whose it is.
+        // The consumer is filled in below.
         pending.push(DumpedPending { id, consumer: usize::MAX, delivered_at, deliveries: from.length()? });
     }
     let mut consumers = Vec::new();
     for place in 0..usize::try_from(from.length()?).map_err(|_| Unreadable::Damaged)? {
         let (name, seen_at) = (from.string()?.into_owned(), u64::from_le_bytes(from.fixed()?));
-        // Redis 7.2 takes the other time for it in payloads of earlier releases, too.
+        // Earlier payloads have no active time. Use the seen time instead, as Redis 7.2 does.
         let active_at = if kind == kind::STREAM_OF_7_2 {
             i64::from_le_bytes(from.fixed()?)
         } else {
@@ -257,7 +257,7 @@ fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
     Ok(DumpedGroup { name, last_id, entries_read, consumers, pending })
 }
 
-/// The elements of a listpack, taken one by one.
+/// An iterator over the elements of a listpack.
 struct Elements(std::vec::IntoIter<Vec<u8>>);
 
 impl Elements {
@@ -270,7 +270,7 @@ impl Elements {
     }
 
     fn count(&mut self) -> Read<usize> {
-        // No more than there are: nothing is allocated for a wrong number.
+        // Reject counts above the number of remaining elements, so that a wrong count causes no allocation.
         let count = usize::try_from(self.integer()?).ok().filter(|count| *count <= self.0.len());
         count.ok_or(Unreadable::Damaged)
     }

@@ -1,4 +1,5 @@
-//! Payloads that Redis has written, those of its earlier releases by hand, and what must be refused.
+//! Tests with payloads dumped by Redis, constructed payloads in the formats of its earlier releases, and
+//! invalid payloads.
 
 use super::*;
 use crate::float::score_bytes;
@@ -8,7 +9,7 @@ use proptest::prelude::*;
 
 const STRING_BYTES_MAX: usize = 1 << 20;
 
-/// The elements of a value; scores as numbers.
+/// Formats the elements of a value, with scores as numbers.
 fn shown(value: &[u8], tag: u8) -> String {
     if tag == TAG_STRING {
         return value.escape_ascii().to_string();
@@ -31,7 +32,7 @@ fn read(body: &[u8]) -> Result<(u8, String), String> {
     Ok((loaded.tag, shown(&loaded.value, loaded.tag)))
 }
 
-/// As `redis-server` 7.0.15 has dumped them.
+/// The payloads were dumped by `redis-server` 7.0.15.
 #[test]
 fn payloads_of_redis_are_read_and_written_alike() {
     let cases: [(&[u8], u8, &str, bool); 8] = [
@@ -110,7 +111,7 @@ fn encodings_of_earlier_releases_are_read() {
         Ok((TAG_SORTED_SET, "c=-inf a=1.5 b=inf".into()))
     );
     assert_eq!(read(b"\x01\x02\x01a\x01a"), Ok((TAG_LIST, "a a".into())));
-    // A set in one piece, as of Redis 7.2.
+    // A listpack-encoded set, as written since Redis 7.2.
     assert_eq!(read(b"\x14\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff"), Ok((TAG_SET, "a 7".into())));
 }
 
@@ -123,7 +124,7 @@ fn what_cannot_be_is_refused() {
         b"\0\x02a",
         b"\0\x01ab",
         b"\0\xc4",
-        // No elements, one twice, a field without a value, NaN.
+        // Empty collections, duplicates, a field without a value, NaN.
         b"\x01\0",
         b"\x02\x02\x01a\x01a",
         b"\x04\x02\x01a\x01x\x01a\x01y",
@@ -137,15 +138,15 @@ fn what_cannot_be_is_refused() {
         b"\x10\x0c\x0c\0\0\0\x02\0\x81a\x03\x07\x01\xff",
         b"\x0b\x0c\x03\0\0\0\x01\0\0\0\x01\0\x02\0",
         b"\x63\0",
-        // A stream that ends too early, and one that has fewer entries than it says.
+        // A truncated stream, and one with fewer entries than its header states.
         b"\x0f\0",
         b"\x0f\0\x01\x01\0\0",
-        // A field that expires after the last time that Redis has.
+        // A field whose expiry is later than Redis allows.
         b"\x18\xff\xff\xff\xff\xff\xff\xff\x7f\x01\x01\x01a\x01b",
     ] {
         assert_eq!(read(body), Err(damaged.to_owned()), "{}", body.escape_ascii());
     }
-    // 2 GiB out of twelve bytes.
+    // Twelve bytes that claim to decompress to 2 GiB.
     let bomb = read(b"\0\xc3\x03\x80\x80\0\0\0\xe0\xff\0").unwrap_err();
     assert_eq!(bomb, "ERR the payload holds more than the limit of 1048576 bytes");
     let wrong = "ERR DUMP payload version or checksum are wrong";
@@ -171,7 +172,7 @@ fn libraries_are_written_as_redis_writes_them() {
     assert_eq!(error(b"\xf5\x02a"), "ERR Failed loading library data");
 }
 
-/// Texts of all lengths that are encoded differently, and numbers.
+/// Generates integers, and strings of every length class that has its own encoding.
 fn element() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         4 => any::<i64>().prop_map(|number| number.to_string().into_bytes()),
@@ -196,7 +197,7 @@ proptest! {
             sorted.push(member);
         }
         for (all, tag) in [(list, TAG_LIST), (set, TAG_SET), (hash, TAG_HASH), (sorted, TAG_SORTED_SET)] {
-            // Over the limit there is no such value.
+            // Skip collections that exceed the size limit.
             let Ok(Some(value)) = all.finish() else { continue };
             let loaded = load_value(&written(&value, tag), STRING_BYTES_MAX).unwrap();
             prop_assert_eq!(loaded.tag, tag);

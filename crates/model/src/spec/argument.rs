@@ -1,6 +1,7 @@
-//! The grammar of a command's arguments, as `COMMAND DOCS` shows it: clients complete and check input by it.
+//! The grammar of a command's arguments, as reported by `COMMAND DOCS`. Clients use it to complete and
+//! validate input.
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is the Redis argument type of this name")]
 pub enum ArgumentKind {
@@ -35,23 +36,23 @@ impl ArgumentKind {
 /// One argument of a command, possibly made of others.
 #[derive(Debug, Clone, Copy)]
 pub struct Argument {
-    /// Its name.
+    /// The argument's name.
     pub name: &'static str,
-    /// The name that documentation shows, where `name` is only unique among the arguments.
+    /// The name shown in documentation, if `name` only serves to be unique among the arguments.
     pub display: Option<&'static str>,
-    /// What it is.
+    /// The argument's type.
     pub kind: ArgumentKind,
-    /// The word before it, or, of a pure token, the word itself.
+    /// The keyword that precedes the argument. For a pure token, the keyword itself.
     pub token: Option<&'static str>,
-    /// The Redis version that brought it, where it is younger than the command.
+    /// The Redis version that introduced the argument, if it is newer than the command.
     pub since: Option<&'static str>,
-    /// Whether it may be missing.
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// Whether it may stand several times.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
     /// Whether a repeated argument repeats its token, too.
     pub multiple_token: bool,
-    /// Of a key, or a pattern of keys: the index of the command's key specification that finds it.
+    /// For a key or key pattern, the index of the key specification that locates it.
     pub key_spec: usize,
     /// The alternatives of a `oneof`, the parts of a `block`.
     pub arguments: &'static [Argument],
@@ -59,9 +60,9 @@ pub struct Argument {
 
 /// The usual single key.
 pub(crate) const KEY: Argument = Argument::new("key", ArgumentKind::Key);
-/// A key once or more.
+/// One or more keys.
 pub(crate) const KEYS: Argument = KEY.multiple();
-/// A value of any bytes.
+/// A binary-safe value.
 pub(crate) const VALUE: Argument = Argument::string("value");
 
 impl Argument {
@@ -80,7 +81,7 @@ impl Argument {
         }
     }
 
-    /// A key that the command's key specification of this index finds.
+    /// Creates a key argument that is located by the key specification with index `key_spec`.
     pub(crate) const fn key(name: &'static str, key_spec: usize) -> Argument {
         let mut key = Argument::new(name, ArgumentKind::Key);
         key.key_spec = key_spec;
@@ -116,7 +117,7 @@ impl Argument {
         all
     }
 
-    /// Shows people another name.
+    /// Sets the name shown in documentation.
     pub(crate) const fn shown_as(mut self, display: &'static str) -> Argument {
         self.display = Some(display);
         self
@@ -142,31 +143,33 @@ impl Argument {
         self
     }
 
-    /// Several times, each behind the token.
+    /// Makes the argument repeatable, with the token before each occurrence.
     pub(crate) const fn multiple_with_token(mut self) -> Argument {
         self.multiple_token = true;
         self.multiple()
     }
 
-    /// A pattern that makes keys, which the command's key specification of this index finds.
+    /// Creates a pattern from which keys are generated, described by the key specification with index
+    /// `key_spec`.
     pub(crate) const fn key_pattern(name: &'static str, key_spec: usize) -> Argument {
         let mut pattern = Argument::new(name, ArgumentKind::Pattern).shown_as("pattern");
         pattern.key_spec = key_spec;
         pattern
     }
 
-    /// What people see of it.
+    /// Returns the name shown in documentation.
     pub fn shown_name(&self) -> &'static str {
         self.display.unwrap_or(self.name)
     }
 
-    /// How a person would write it: `key`, `[EX seconds]`, `<NX | XX>`, `key [key ...]`.
+    /// Returns the human-readable syntax: `key`, `[EX seconds]`, `<NX | XX>`, `key [key ...]`.
     pub fn syntax(&self) -> String {
         let inner = match self.kind {
             ArgumentKind::PureToken => self.token.unwrap_or(self.name).to_owned(),
             ArgumentKind::OneOf => {
                 let all: Vec<_> = self.arguments.iter().map(Argument::syntax).collect();
-                // Brackets of its own unless those of an option are around it.
+                // Add angle brackets unless the square brackets of an optional argument already delimit the
+                // alternatives.
                 let bare = self.optional && self.token.is_none();
                 if bare { all.join(" | ") } else { format!("<{}>", all.join(" | ")) }
             }

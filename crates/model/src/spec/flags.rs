@@ -49,7 +49,7 @@ const FLAG_NAMES: [(Flags, &str); 18] = [
 ];
 
 impl Flags {
-    /// Both sets together.
+    /// Returns the union of both sets.
     pub const fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
@@ -59,13 +59,13 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// The names of those that are set.
+    /// Returns the names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         FLAG_NAMES.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
     }
 }
 
-/// A set of access categories (`@read`, `@string`, …), for rights.
+/// A set of ACL categories (`@read`, `@string`, …).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Categories(u32);
 
@@ -120,7 +120,7 @@ const CATEGORY_NAMES: [(Categories, &str); 21] = [
 ];
 
 impl Categories {
-    /// Both sets together.
+    /// Returns the union of both sets.
     pub const fn with(self, other: Categories) -> Categories {
         Categories(self.0 | other.0)
     }
@@ -130,7 +130,7 @@ impl Categories {
         self.0 & other.0 == other.0
     }
 
-    /// The names of those that are set, without the `@`.
+    /// Returns the names of the categories that are set, without the `@`.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         CATEGORY_NAMES.iter().filter(move |(category, _)| self.has(*category)).map(|(_, name)| *name)
     }
@@ -140,7 +140,7 @@ impl Categories {
         CATEGORY_NAMES.iter().map(|(_, name)| *name)
     }
 
-    /// The category of this name (without the `@`), in whatever case.
+    /// Looks up a category by its name without the `@`, ignoring case.
     pub fn named(name: &[u8]) -> Option<Categories> {
         let fits = |known: &&(Categories, &str)| known.1.as_bytes().eq_ignore_ascii_case(name);
         CATEGORY_NAMES.iter().find(fits).map(|(category, _)| *category)

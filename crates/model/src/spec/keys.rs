@@ -1,74 +1,76 @@
-//! Where a command has its keys, for commands whose keys do not simply follow its name.
+//! Key specifications: how to locate the keys of commands whose keys do not simply follow the name.
 
 use crate::args::Args;
 use crate::number::parse_u64;
 use std::iter::{Copied, StepBy};
 use std::slice::Iter;
 
-/// Some keys of a command, and what it does with them: one of Redis' key specifications.
+/// A Redis key specification: the location of some of a command's keys, and how they are accessed.
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
-    /// In the words of key specifications: `RO access`, `RW update`, …
+    /// The access flags, as named in key specifications: `RO access`, `RW update`, …
     pub access: &'static [&'static str],
-    /// Where they stand.
+    /// The location of the keys.
     pub place: KeyPlace,
 }
 
-/// Where keys stand among the words of a command, the name being word 0.
+/// The location of keys among the words of a command. The name is word 0.
 #[derive(Debug, Clone, Copy)]
 pub enum KeyPlace {
-    /// At fixed places: `SMOVE source destination member`.
+    /// At fixed indexes: `SMOVE source destination member`.
     Range {
-        /// Place of the first key.
+        /// The index of the first key.
         first: i32,
-        /// Place of the last key; negative: counted from the end (−1 is the last word).
+        /// The index of the last key. Negative indexes count from the end (−1 is the last word).
         last: i32,
     },
-    /// Right behind the number of keys: `ZUNION 2 a b`.
+    /// Directly after the number of keys: `ZUNION 2 a b`.
     Counted {
-        /// Place of the number.
+        /// The index of the number.
         count: usize,
     },
-    /// The first half of the words behind a fixed one: `XREAD COUNT 2 STREAMS a b 0 0`.
+    /// The first half of the words after a keyword: `XREAD COUNT 2 STREAMS a b 0 0`.
     HalfBehind {
-        /// The word.
+        /// The keyword.
         word: &'static str,
-        /// The first place where it may stand.
+        /// The first index at which the keyword may appear.
         from: usize,
     },
     /// The value of an option: `GEORADIUS k 15 37 200 km STORE destination`.
     Option {
         /// The option.
         word: &'static str,
-        /// The place of the first option.
+        /// The index of the first option.
         from: usize,
-        /// The options that have values, `word` among them, and how many.
+        /// The options that take values, including `word`, each with its number of values.
         valued: &'static [(&'static str, usize)],
     },
-    /// One key, or none, which is found only by reading all words: `COMMAND` reports its place as unknown.
+    /// At most one key, which can be found only by parsing all words. `COMMAND` reports its location as
+    /// unknown.
     Unknown(fn(Args<'_>) -> Option<usize>),
-    /// Keys that are not among the words: the command makes them from a pattern and the first key's elements (`SORT k BY {k}:weight:*`). All of them are
-    /// in the first key's slot, and so in its shard. The function answers whether a command with these words has such keys.
+    /// Keys that are not among the words: the command generates them from a pattern and the first key's
+    /// elements (`SORT k BY {k}:weight:*`). They are all in the first key's slot, and thus in its shard. The
+    /// function returns whether a command with these words has such keys.
     Made(fn(Args<'_>) -> bool),
 }
 
 impl KeySpec {
-    /// Keys from word `first` to word `last`; negative places count from the end.
+    /// Describes keys from word `first` to word `last`. Negative indexes count from the end.
     pub(crate) const fn range(first: i32, last: i32, access: &'static [&'static str]) -> KeySpec {
         KeySpec { access, place: KeyPlace::Range { first, last } }
     }
 
-    /// Keys right behind their number, which is word `count`.
+    /// Describes keys that directly follow their number, which is word `count`.
     pub(crate) const fn counted(count: usize, access: &'static [&'static str]) -> KeySpec {
         KeySpec { access, place: KeyPlace::Counted { count } }
     }
 
-    /// Whether clients can't find the keys by fixed places.
+    /// Whether the keys are not at fixed indexes, so that clients have to parse the command to find them.
     pub(crate) fn is_movable(&self) -> bool {
         !matches!(self.place, KeyPlace::Range { .. })
     }
 
-    /// These keys; none where the words are malformed.
+    /// Returns the keys that this specification describes, or none if the words are malformed.
     pub(crate) fn words<'r>(&self, args: Args<'r>) -> &'r [&'r [u8]] {
         let all = args.words();
         let (first, end) = match self.place {
@@ -95,7 +97,7 @@ fn one(place: Option<usize>) -> (usize, usize) {
     place.map_or((0, 0), |at| (at, at + 1))
 }
 
-/// First place, and the place behind the last one, of keys at fixed places among so many words.
+/// Converts the fixed key indexes `first` and `last` to a half-open range, for a command of `words` words.
 fn range(words: usize, first: i32, last: i32) -> (usize, usize) {
     let first = usize::try_from(first).unwrap_or(0);
     let end = match usize::try_from(last) {
@@ -105,8 +107,9 @@ fn range(words: usize, first: i32, last: i32) -> (usize, usize) {
     (first, if first == 0 { 0 } else { end })
 }
 
-/// The place of the value of option `word`, the last one if the option is repeated. Options begin at word `from`; `valued` names those that
-/// have values, and how many, so that a value is not taken for an option.
+/// Returns the index of the value of the option `word`, using the last occurrence if it is repeated. Options
+/// begin at word `from`. `valued` lists the options that take values, and how many, so that a value is not
+/// mistaken for an option.
 pub(crate) fn option_value(
     args: Args<'_>,
     from: usize,
@@ -124,7 +127,7 @@ pub(crate) fn option_value(
     found
 }
 
-/// The keys of a command: those at fixed places first, then those that have to be looked for.
+/// An iterator over the keys of a command: first those at fixed indexes, then the movable ones.
 pub(super) struct Keys<'r> {
     found: StepBy<Copied<Iter<'r, &'r [u8]>>>,
     rest: &'static [KeySpec],

@@ -16,14 +16,15 @@ use flags::{Categories, Flags, Group};
 use keys::{KeyPlace, KeySpec, Keys};
 pub use session_command::SessionCommand;
 
-/// A command whose reply follows from its words alone. The arity has been checked.
+/// A command whose reply depends only on its words. The arity has already been checked.
 pub type AnswerFn = fn(Args<'_>) -> Result<Reply, ErrorReply>;
 
-/// What a command makes of its key, which is word 1, if that depends on its words and the time alone and its reply is `OK`. `None`: it has to be
-/// evaluated, be it for its options or for an error.
+/// Returns the string that a command writes to its key (word 1), if the write depends only on the words and
+/// the time and the reply is `OK`. Returns `None` if the command has to be evaluated, because of its options
+/// or to produce an error.
 pub type StringWriteFn = for<'r> fn(Args<'r>, u64) -> Option<StringWrite<'r>>;
 
-/// The string that a key gets, whatever it had before.
+/// An unconditional write of a string, independent of the key's previous value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StringWrite<'r> {
     /// The value.
@@ -66,30 +67,34 @@ pub enum Available {
     Yes,
     /// No.
     No,
-    /// Depending on the options: returns whether these arguments are possible.
+    /// Only with some options. The function returns whether the given arguments are allowed.
     If(fn(Args<'_>) -> bool),
 }
 
 /// One command (or subcommand) of the table.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandSpec {
-    /// Lower case; of a subcommand with its container: `client|setname`.
+    /// The name in lower case. A subcommand's name includes its container: `client|setname`.
     pub name: &'static str,
-    /// Number of words, the name (and subcommand) included; negative: at least as many.
+    /// The number of words, including the name and subcommand. A negative arity `-n` means at least `n`
+    /// words.
     pub arity: i32,
     /// Flags.
     pub flags: Flags,
     /// Access categories, except those that follow from the flags: see [`all_categories`](CommandSpec::all_categories).
     pub categories: Categories,
-    /// Place of the first key; 0: has no keys at fixed places.
+    /// The index of the first key, or 0 if there are no keys at fixed indexes.
     pub first_key: i32,
-    /// Place of the last key; negative: counted from the end (−1 is the last word). It differs from `first_key` wherever there may be several keys.
+    /// The index of the last key. Negative indexes count from the end (−1 is the last word). Differs from
+    /// `first_key` whenever the command can have several keys.
     pub last_key: i32,
     /// Words from one key to the next.
     pub key_step: i32,
-    /// What it does with its keys, in the words of `COMMAND`'s key specifications: `RO access`, `RW update`, …
+    /// How the command accesses its keys, as named in `COMMAND`'s key specifications: `RO access`, `RW
+    /// update`, …
     pub key_flags: &'static [&'static str],
-    /// What one range of keys does not tell: keys that are treated differently, and keys at other than fixed places. Empty for most commands.
+    /// Key specifications for commands that a single key range cannot describe, because their keys are
+    /// accessed differently or are not at fixed indexes. Empty for most commands.
     pub key_specs: &'static [KeySpec],
     /// Hints for clients that spread commands over nodes.
     pub tips: &'static [&'static str],
@@ -98,25 +103,28 @@ pub struct CommandSpec {
     /// The Redis version that introduced it; for commands that Redis does not have, Kvorum's
     /// version.
     pub since: &'static str,
-    /// One sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Cost.
+    /// The time complexity.
     pub complexity: &'static str,
     /// The grammar of its arguments.
     pub arguments: &'static [Argument],
-    /// Its replacement, and the Redis version that deprecated it.
+    /// The Redis version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// How it differs from Redis' command of this name; empty if it doesn't.
+    /// How the command differs from the Redis command of the same name; empty if it does not.
     pub differs: &'static str,
-    /// Whether an available namespace can take it.
+    /// Whether the command can be used in an available namespace.
     pub available: Available,
     /// Subcommands of a container.
     pub subcommands: &'static [CommandSpec],
-    /// Whether its reply is always the string under word 1, its only key, or nil: then the reply needs no evaluation.
+    /// Whether the reply is always the string under the command's only key (word 1), or nil. Such a command
+    /// needs no evaluation.
     pub reads_string: bool,
-    /// How a long reply is made; `None`: always as a whole. See [`LongReply`](crate::LongReply).
+    /// The function that prepares a paged reply, or `None` if the reply is always built in one piece. See
+    /// [`LongReply`](crate::LongReply).
     pub long_reply: Option<LongReplyFn>,
-    /// Set for commands that mostly write a whole string without a look at what was there: then they need no evaluation.
+    /// Set for commands that usually overwrite a whole string without reading the old value. Such writes need
+    /// no evaluation.
     pub writes_string: Option<StringWriteFn>,
     /// How it is executed.
     pub run: Run,
@@ -166,10 +174,11 @@ impl CommandSpec {
         self
     }
 
-    /// Keys that are not all treated alike, or not all at fixed places: those at fixed places first, without gaps between them.
+    /// Sets key specifications, for keys that differ in access or are not all at fixed indexes. Those at
+    /// fixed indexes must come first and be contiguous.
     pub(crate) const fn key_specs(mut self, specs: &'static [KeySpec]) -> CommandSpec {
         self.key_specs = specs;
-        // Whether there are several is not known before the words are.
+        // Whether there are several keys is unknown until the words are parsed.
         (self.first_key, self.last_key, self.key_step) = (0, -1, 0);
         let mut at = 0;
         while at < specs.len() {
@@ -250,7 +259,7 @@ impl CommandSpec {
         self
     }
 
-    /// Whether `words` words (the name included) are as many as the command takes.
+    /// Returns whether `words`, the number of words including the name, satisfies the command's arity.
     pub fn takes(&self, words: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { words >= wanted } else { words == wanted }
@@ -287,17 +296,19 @@ impl CommandSpec {
         all
     }
 
-    /// Whether it can have keys at all.
+    /// Whether the command can have keys.
     pub fn takes_keys(&self) -> bool {
         self.first_key != 0 || !self.key_specs.is_empty()
     }
 
-    /// The keys among `args`; none for a command without keys, or if the word that counts them is wrong: the command itself answers with the error.
+    /// Returns the keys among `args`. Returns none if the command has no keys or its key count is invalid;
+    /// the command itself reports that error.
     pub fn keys_of<'r>(&self, args: Args<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
         Keys::new(args, (self.first_key, self.last_key, self.key_step), self.key_specs)
     }
 
-    /// The keys that [`keys_of`](CommandSpec::keys_of) names, each with what the command does with it, in the words of key specifications.
+    /// Returns the same keys as [`keys_of`](CommandSpec::keys_of), each with its access flags as named in key
+    /// specifications.
     pub fn keys_with_access<'r>(
         &'static self,
         args: Args<'r>,
@@ -309,14 +320,16 @@ impl CommandSpec {
         alike.chain(self.key_specs.iter().flat_map(listed))
     }
 
-    /// Whether it reads keys that [`keys_of`](CommandSpec::keys_of) does not name, because they follow from what the first key holds. They are in that
-    /// key's slot. To see them all as of one moment, it needs the shard for itself.
+    /// Returns whether the command reads keys that [`keys_of`](CommandSpec::keys_of) does not return, because
+    /// they are derived from the contents of the first key. They are in that key's slot. To read them
+    /// consistently, the command needs exclusive access to the shard.
     pub fn makes_keys(&self, args: Args<'_>) -> bool {
         self.runs_scripts()
             || self.key_specs.iter().any(|spec| matches!(spec.place, KeyPlace::Made(has) if has(args)))
     }
 
-    /// `ERR needs a strong namespace` unless an available namespace can take these words.
+    /// Returns `ERR needs a strong namespace` unless the command can run with these arguments in an available
+    /// namespace.
     pub fn check_available(&self, args: Args<'_>) -> Result<(), ErrorReply> {
         let fits = match self.available {
             Available::Yes => true,

@@ -1,28 +1,28 @@
-//! Distances, and what is inside a circle or a box.
+//! Distances, and containment in circles and boxes.
 
 use super::grid::{LATITUDE_MAX, Position};
 use std::f64::consts::PI;
 
-/// The radius of the sphere that stands for the earth.
+/// The radius of the sphere that approximates the earth.
 const EARTH_RADIUS_METRES: f64 = 6_372_797.560856;
 
-/// What a search covers.
+/// The shape of a search area.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Shape {
-    /// All that is at most so many metres away.
+    /// A circle with this radius in metres.
     Circle(f64),
-    /// So many metres from west to east and from south to north.
+    /// A box with this width (west to east) and height (south to north) in metres.
     Box(f64, f64),
 }
 
-/// A shape around a place.
+/// A shape centred on a position.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Area {
     pub(super) centre: Position,
     pub(super) shape: Shape,
 }
 
-/// Metres between two positions, by the haversine formula.
+/// Returns the distance between two positions in metres, using the haversine formula.
 pub(super) fn distance(one: Position, other: Position) -> f64 {
     let across = ((other.longitude.to_radians() - one.longitude.to_radians()) / 2.0).sin();
     if across == 0.0 {
@@ -34,20 +34,21 @@ pub(super) fn distance(one: Position, other: Position) -> f64 {
     2.0 * EARTH_RADIUS_METRES * part.sqrt().min(1.0).asin()
 }
 
-/// Metres between two latitudes.
+/// Returns the distance between two latitudes in metres.
 fn distance_north(one: f64, other: f64) -> f64 {
     EARTH_RADIUS_METRES * (other.to_radians() - one.to_radians()).abs()
 }
 
 impl Area {
-    /// The distance of a position from the centre, if the area has the position.
+    /// Returns the distance of a position from the centre, or `None` if it is outside the area.
     pub(super) fn distance_inside(&self, position: Position) -> Option<f64> {
         let (metres_north, metres_east) = match self.shape {
             Shape::Circle(radius) => (radius, f64::INFINITY),
             Shape::Box(width, height) => (height / 2.0, width / 2.0),
         };
         let north = distance_north(position.latitude, self.centre.latitude);
-        // Most positions are out by their latitude, which costs little to see. Rounding must not decide where the circle does.
+        // Most positions can be excluded cheaply by latitude. For a circle, allow some slack, so that
+        // rounding here does not override the exact test below.
         let slack = if matches!(self.shape, Shape::Circle(_)) { 1.0 } else { 0.0 };
         if north > metres_north + slack {
             return None;
@@ -65,26 +66,27 @@ impl Area {
         }
     }
 
-    /// Metres from the centre to the farthest point.
+    /// Returns the distance in metres from the centre to the farthest point of the area.
     pub(super) fn reach(&self) -> f64 {
         match self.shape {
             Shape::Circle(radius) => radius,
-            // As Redis computes it. `hypot` would need a newer C library than the packages promise.
+            // Computed as in Redis. `hypot` would require a newer C library than the packages depend on.
             Shape::Box(width, height) => (width * width + height * height).sqrt() / 2.0,
         }
     }
 
-    /// How many degrees of longitude and of latitude a position of the map that is inside differs from the centre at most.
+    /// Returns the maximum difference in longitude and in latitude, in degrees, between the centre and any
+    /// position on the map that is inside the area.
     pub(super) fn degrees_max(&self) -> (f64, f64) {
         let (east, north) = self.metres_max();
         let north = (north / EARTH_RADIUS_METRES).min(PI).to_degrees();
         let nearest = (self.centre.latitude.abs() + north).min(LATITUDE_MAX);
-        // The haversine formula, for two positions where a degree of longitude is shortest.
+        // Apply the haversine formula at the latitude where a degree of longitude is shortest.
         let across = ((east / EARTH_RADIUS_METRES).min(PI) / 2.0).sin() / nearest.to_radians().cos();
         ((2.0 * across.min(1.0).asin()).to_degrees(), north)
     }
 
-    /// Metres from the centre to its eastern and its northern end.
+    /// Returns the distances in metres from the centre to the eastern and northern edges.
     fn metres_max(&self) -> (f64, f64) {
         match self.shape {
             Shape::Circle(radius) => (radius, radius),
@@ -92,7 +94,8 @@ impl Area {
         }
     }
 
-    /// West, east, south and north edge of a box around it, in degrees; they may lie behind the ends of the map.
+    /// Returns the west, east, south and north edges of the bounding box, in degrees. They may lie outside
+    /// the map.
     pub(super) fn edges(&self) -> [f64; 4] {
         let Position { longitude, latitude } = self.centre;
         let (east, north) = self.metres_max();

@@ -1,26 +1,27 @@
-//! The scores that members inside an area can have: those of a few fields of the grid. Only these are read of a large set.
+//! Computes the score ranges of the few grid cells that cover an area. Only these ranges are read from a
+//! large set.
 
 use super::area::Area;
 use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, STEPS_MAX};
 use std::ops::{Range, RangeInclusive};
 
-/// Fields in each direction at most: the finest grid is taken that needs no more.
+/// The maximum number of cells in each direction. The finest grid that needs no more is used.
 const FIELDS_MAX: i64 = 4;
 
-/// Degrees that are added on each side, so that rounding decides nothing.
+/// The margin added on each side, in degrees, so that rounding cannot exclude a member.
 const MARGIN_DEGREES: f64 = 1e-5;
 
-/// Scores of the easternmost and the northernmost edge, which are behind all fields.
+/// The scores of positions on the easternmost and northernmost edges, which sort after all cells.
 const EDGES: Range<u64> = 1 << (2 * STEPS_MAX)..1 << (2 * STEPS_MAX + 2);
 
-/// Ranges of scores, in order and apart from each other, outside of which no member is in the area.
+/// Returns sorted, disjoint score ranges that contain all members in the area.
 pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     let (east, north) = area.degrees_max();
     let lines = |steps: u32| {
         let last = (1 << steps) - 1;
         let columns = fields(area.centre.longitude, east, LONGITUDE_MAX, steps);
         let rows = fields(area.centre.latitude, north, LATITUDE_MAX, steps);
-        // Behind the last column is the first one.
+        // Columns wrap around, so each is needed at most once.
         let columns = *columns.start()..=(*columns.end()).min(columns.start() + last);
         (columns, (*rows.start()).max(0)..=(*rows.end()).min(last))
     };
@@ -46,7 +47,8 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     ranges
 }
 
-/// The columns or rows within so many degrees of a place, as if the map went on behind its ends at `max` degrees.
+/// Returns the columns or rows within `apart` degrees of a coordinate, as if the map continued beyond its
+/// edges at `max` degrees.
 fn fields(degrees: f64, apart: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
     let place = |degrees: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)).floor() as i64;
     place(degrees - apart - MARGIN_DEGREES)..=place(degrees + apart + MARGIN_DEGREES)

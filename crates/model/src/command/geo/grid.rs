@@ -1,25 +1,28 @@
-//! Positions as scores: the map is halved in both directions, again and again, and a bit says each time which half it is.
+//! Encodes positions as scores. The map is halved repeatedly in both directions, and each step contributes
+//! one bit that selects a half.
 //!
 //! ```text
 //! score = longitude 25 · latitude 25 · … · longitude 0 · latitude 0        52 bits, the highest first
 //! ```
-//! Members that are near each other mostly have scores that are near each other, so that a field of the grid is a range of scores.
+//!
+//! Each cell of the grid is a range of scores, so nearby members usually have similar scores.
 
-/// Degrees east and west.
+/// The maximum longitude in degrees, east and west.
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
-/// Degrees north and south: where the square map of Web Mercator ends.
+/// The maximum latitude in degrees, north and south: the edge of the square Web Mercator map.
 pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// How often the map is halved in each direction for a score.
 pub(super) const STEPS_MAX: u32 = 26;
 
-/// A place on earth, in degrees.
+/// A position on earth, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(super) struct Position {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-/// A field of the grid that halving the map `steps` times makes; column 0 is in the west, row 0 in the south.
+/// A cell of the grid that results from halving the map `steps` times. Column 0 is in the west, row 0 in the
+/// south.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cell {
     pub(super) column: u32,
@@ -28,8 +31,8 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// The field that a position is in. `latitude_max`: where the map ends in the north and in the south. The easternmost and the northernmost edge
-    /// are fields of their own, behind the last ones.
+    /// Returns the cell that contains a position. `latitude_max` is the northern and southern limit of the
+    /// map. Positions on the easternmost and northernmost edges get cells of their own, after the last ones.
     pub(super) fn of(position: Position, steps: u32, latitude_max: f64) -> Cell {
         let fields = f64::from(1u32 << steps);
         let place = |degrees: f64, max: f64| ((degrees + max) / (max + max) * fields) as u32;
@@ -40,12 +43,12 @@ impl Cell {
         }
     }
 
-    /// The bits of column and row in turns, those of the column first.
+    /// Interleaves the bits of the column and the row, starting with the column.
     pub(super) fn bits(self) -> u64 {
         spread(self.column) << 1 | spread(self.row)
     }
 
-    /// West, east, south and north edge, in degrees.
+    /// Returns the west, east, south and north edges, in degrees.
     pub(super) fn edges(self) -> [f64; 4] {
         let fields = f64::from(1u32 << self.steps);
         let degrees = |place: f64, max: f64| place / fields * (max + max) - max;
@@ -64,13 +67,14 @@ pub(super) fn score(position: Position) -> f64 {
     Cell::of(position, STEPS_MAX, LATITUDE_MAX).bits() as f64
 }
 
-/// Whether [`score`] gives such scores; those of the edges have a bit more.
+/// Returns whether [`score`] can produce this score. Scores on the edges of the map have one more bit per
+/// coordinate.
 pub(super) fn is_position(score: f64) -> bool {
     const SCORE_MAX: f64 = (1u64 << (2 * STEPS_MAX + 2)) as f64;
     (0.0..SCORE_MAX).contains(&score)
 }
 
-/// The position that a score stands for: the middle of the smallest field. Any score stands for one.
+/// Decodes a score to the centre of its cell in the finest grid. Every score decodes to some position.
 pub(super) fn position(score: f64) -> Position {
     let bits = score as u64;
     let cell = Cell { column: gather(bits >> 1), row: gather(bits), steps: STEPS_MAX };
@@ -81,12 +85,12 @@ pub(super) fn position(score: f64) -> Position {
     }
 }
 
-/// Every bit twice as far up: the bits between are 0.
+/// Moves bit `n` to bit `2n`, leaving zeros in between.
 fn spread(half: u32) -> u64 {
     (0..u32::BITS).fold(0, |all, bit| all | u64::from(half >> bit & 1) << (2 * bit))
 }
 
-/// Every second bit, beginning with the lowest.
+/// Extracts every second bit, starting with the lowest. The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
     (0..u32::BITS).fold(0, |all, bit| all | u32::from(bits >> (2 * bit) & 1 == 1) << bit)
 }

@@ -80,7 +80,7 @@ fn geoadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     add(context, args.at(1), options, &given)
 }
 
-/// What `reply` makes of the score of each member, or `absent`.
+/// Returns an array with `reply(score)` for each named member, or `absent` if the member does not exist.
 fn each<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,
@@ -101,7 +101,8 @@ fn geohash<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     each(context, args, &Reply::Nil, |score| Reply::Bulk(hash_text(score).into()))
 }
 
-/// The geohash of a position, whose map reaches up to the poles, unlike that of scores.
+/// Returns the standard geohash for a score. Unlike the map used for scores, the geohash map extends to the
+/// poles.
 fn hash_text(score: f64) -> String {
     const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     const POLE: f64 = 90.0;
@@ -113,7 +114,7 @@ fn hash_text(score: f64) -> String {
             .and_then(|digit| DIGITS.get(digit))
             .map_or('0', |digit| char::from(*digit))
     };
-    // 52 bits are ten digits and a bit; clients get eleven, the last of which says nothing.
+    // 52 bits fill only ten digits. Clients expect eleven, so the last one is always 0.
     (1..=10).map(digit).chain(['0']).collect()
 }
 

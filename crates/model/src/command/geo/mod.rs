@@ -1,7 +1,8 @@
-//! Places on earth: sorted sets whose scores are positions.
+//! Geospatial commands, which work on sorted sets whose scores encode positions.
 //!
-//! - [`grid`]: positions as scores; [`area`]: distances, and what is inside a circle or a box; [`nearby`]: the order in which Redis finds members.
-//! - The commands: [`member`] and [`search`], whose words [`request`] reads.
+//! - [`grid`] encodes positions as scores, [`area`] computes distances and containment in circles and boxes,
+//!   and [`nearby`] reproduces the order in which Redis finds members.
+//! - [`member`] and [`search`] implement the commands, and [`request`] parses the arguments of searches.
 
 use crate::args::Args;
 use crate::error::ErrorReply;
@@ -37,7 +38,7 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
         .costs("O(N) where N is the number of members that are named, or in and around the area.")
 }
 
-/// Metres in a unit.
+/// Parses a unit and returns its length in metres.
 fn unit(word: &[u8]) -> Result<f64, ErrorReply> {
     let units = [(&b"m"[..], 1.0), (b"km", 1_000.0), (b"ft", 0.3048), (b"mi", 1_609.34)];
     let found = units.iter().find(|(name, _)| word.eq_ignore_ascii_case(name));
@@ -45,7 +46,7 @@ fn unit(word: &[u8]) -> Result<f64, ErrorReply> {
     found.map(|(_, metres)| *metres).ok_or_else(|| ErrorReply::new(text))
 }
 
-/// Longitude and latitude, in the words from `at` on.
+/// Parses the longitude and latitude in the words at `at` and `at + 1`.
 fn position(args: Args<'_>, at: usize) -> Result<Position, ErrorReply> {
     let (longitude, latitude) = (float::number(args.at(at))?, float::number(args.at(at + 1))?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
@@ -59,7 +60,7 @@ fn position_reply(position: Position) -> Reply {
     Reply::Array(vec![Reply::Decimal(position.longitude), Reply::Decimal(position.latitude)])
 }
 
-/// A distance with four digits behind the point.
+/// Formats a distance with four decimal places.
 fn distance_reply(distance: f64) -> Reply {
     // Distances on earth are far below the limits of the integer.
     let parts = (distance * 10_000.0).round_ties_even() as u64;

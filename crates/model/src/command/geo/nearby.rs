@@ -1,5 +1,5 @@
-//! The order in which Redis finds the members of an area: field by field of a grid, the middle one first. Replies that are not sorted have it, and
-//! `COUNT n ANY` takes the first ones.
+//! The order in which Redis finds the members of an area: cell by cell, starting with the centre cell.
+//! Unsorted replies use this order, and `COUNT n ANY` returns the first members in it.
 
 use super::area::Area;
 use super::grid::{Cell, LATITUDE_MAX, STEPS_MAX};
@@ -7,11 +7,12 @@ use super::grid::{Cell, LATITUDE_MAX, STEPS_MAX};
 /// Half the length of the equator on the map, in metres.
 const MAP_METRES: f64 = 20_037_726.37;
 
-/// Where the fields around the middle one are, in the order of the search: columns to the east, rows to the north.
+/// The offsets of the centre cell and its neighbours in search order, as columns to the east and rows to the
+/// north.
 const AROUND: [(i32, i32); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// The fields of a grid that cover an area.
+/// The grid cells that cover an area.
 pub(super) struct Fields([Cell; 9]);
 
 impl Fields {
@@ -24,7 +25,7 @@ impl Fields {
     fn with(area: &Area, steps: u32) -> Fields {
         let middle = Cell::of(area.centre, steps, LATITUDE_MAX);
         let last = (1 << steps) - 1;
-        // The map has no ends: behind the last field is the first one.
+        // The map wraps around: the first cell follows the last one.
         let shifted =
             |place: u32, by: i32| if by == 0 { place } else { place.wrapping_add_signed(by) & last };
         Fields(AROUND.map(|(east, north)| Cell {
@@ -34,21 +35,22 @@ impl Fields {
         }))
     }
 
-    /// Whether the fields in the north, south, east and west of the middle one end behind the area.
+    /// Returns whether the cells north, south, east and west of the centre cell extend beyond the area.
     fn reach_over(&self, area: &Area) -> bool {
         let [_, north, south, east, west, ..] = self.0.map(Cell::edges);
         let [area_west, area_east, area_south, area_north] = area.edges();
         north[3] >= area_north && south[2] <= area_south && east[1] >= area_east && west[0] <= area_west
     }
 
-    /// The place in the search of a member with this score. What only a search across a pole finds comes last.
+    /// Returns the search-order index of the cell that contains this score. Members that only a search across
+    /// a pole finds come last.
     pub(super) fn place(&self, score: f64) -> usize {
         let holds = |cell: &Cell| score as u64 >> (2 * (STEPS_MAX - cell.steps)) == cell.bits();
         self.0.iter().position(holds).unwrap_or(self.0.len())
     }
 }
 
-/// How often to halve the map so that a field and its neighbours cover so many metres in each direction.
+/// Returns how often to halve the map so that a cell and its neighbours cover `metres` in each direction.
 fn steps(metres: f64, latitude: f64) -> u32 {
     if metres == 0.0 {
         return STEPS_MAX;
@@ -58,7 +60,7 @@ fn steps(metres: f64, latitude: f64) -> u32 {
         metres *= 2.0;
         steps += 1;
     }
-    // Fields are narrower near the poles.
+    // Cells are narrower near the poles.
     let narrower = i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     u32::try_from((steps - 2 - narrower).max(1)).unwrap_or(1).min(STEPS_MAX)
 }

@@ -1,4 +1,4 @@
-//! The words of a search, in all its forms.
+//! Argument parsing for all geospatial search commands.
 
 use super::area::{Area, Shape};
 use super::grid::{self, Position};
@@ -10,7 +10,7 @@ use crate::float;
 use crate::number;
 use crate::packed::Packed;
 
-/// A command that searches.
+/// The kind of search command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// `GEORADIUS key longitude latitude radius unit`.
@@ -30,34 +30,35 @@ pub(super) enum Order {
     FarthestFirst,
 }
 
-/// Where the members go, and what their scores are there.
+/// The destination key of a search, and whether the stored scores are distances instead of positions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Store<'r> {
     pub(super) key: &'r [u8],
     pub(super) has_distances: bool,
 }
 
-/// Where the search begins: at a member, or at a position. Only one of the two may stand in a command, but any number of times.
+/// The centre of a search: a member or a position. A command may use only one of the two forms, but may
+/// repeat it.
 #[derive(Debug, Clone, Copy)]
 enum From {
     Member(Position),
     Place(Position),
 }
 
-/// What a search asks for.
+/// A parsed search.
 #[derive(Debug, Default)]
 pub(super) struct Request<'r> {
     from: Option<From>,
     shape: Option<Shape>,
-    /// Metres in the unit of the reply.
+    /// The length of the reply's distance unit in metres.
     pub(super) unit: f64,
     pub(super) has_distances: bool,
     pub(super) has_hashes: bool,
     pub(super) has_positions: bool,
     pub(super) order: Option<Order>,
-    /// Members at most.
+    /// The maximum number of members.
     pub(super) count: Option<usize>,
-    /// Whether the first ones that are found will do.
+    /// Whether the first members found are sufficient (`ANY`).
     pub(super) takes_any: bool,
     pub(super) store: Option<Store<'r>>,
 }
@@ -72,14 +73,14 @@ impl Form {
     }
 }
 
-/// What the words of a search need of its set.
+/// The information about the source set that parsing needs.
 pub(super) struct Source {
-    /// The members that [may be its centre](centres), and perhaps others.
+    /// The members that [may be the centre](centres), and possibly others.
     pub(super) named: Packed,
     pub(super) is_empty: bool,
 }
 
-/// The words that may name the member around which is searched.
+/// Returns the words that may name the member at the centre of the search.
 pub(super) fn centres(args: Args<'_>, form: Form) -> Vec<&[u8]> {
     if let Form::RadiusByMember { .. } = form {
         return vec![args.at(2)];
@@ -90,7 +91,8 @@ pub(super) fn centres(args: Args<'_>, form: Form) -> Vec<&[u8]> {
         .collect()
 }
 
-/// The position of a member of `set`. Of an absent set, only the words are checked.
+/// Returns the position of a member of `set`. If the set is absent, returns a dummy position, so that the
+/// remaining arguments are still validated.
 fn from_member(set: &Source, member: &[u8]) -> Result<Position, ErrorReply> {
     if set.is_empty {
         return Ok(Position::default());
@@ -105,7 +107,7 @@ fn length(word: &[u8], text: &'static str) -> Result<f64, ErrorReply> {
 }
 
 impl<'r> Request<'r> {
-    /// Reads the words of a search in `set`, in the order in which Redis does.
+    /// Parses a search in `set`, validating the arguments in the same order as Redis.
     pub(super) fn parse(args: Args<'r>, form: Form, set: &Source) -> Result<Request<'r>, ErrorReply> {
         let mut request = Request { unit: 1.0, ..Request::default() };
         let options = match form {
@@ -141,7 +143,8 @@ impl<'r> Request<'r> {
         Ok(request)
     }
 
-    /// An option that all searches have; the place behind it.
+    /// Parses an option common to all searches and returns the index after it, or `None` if the word is not
+    /// such an option.
     fn take_option(&mut self, args: Args<'r>, at: usize) -> Result<Option<usize>, ErrorReply> {
         let is = |name: &[u8]| args.at(at).eq_ignore_ascii_case(name);
         if is(b"WITHDIST") {
@@ -227,7 +230,7 @@ impl<'r> Request<'r> {
         Ok(())
     }
 
-    /// What only all words together show.
+    /// Checks the constraints that involve several options.
     fn check(&self, args: Args<'r>, form: Form) -> Result<(), ErrorReply> {
         let name = || String::from_utf8_lossy(args.name()).into_owned();
         let text = if self.store.is_some() && (self.has_distances || self.has_hashes || self.has_positions) {
@@ -245,7 +248,7 @@ impl<'r> Request<'r> {
         Err(ErrorReply::new(text))
     }
 
-    /// What the search covers; nothing if there is nothing to search.
+    /// Returns the search area, or `None` if there is nothing to search.
     pub(super) fn area(&self) -> Option<Area> {
         let (From::Member(centre) | From::Place(centre)) = self.from?;
         Some(Area { centre, shape: self.shape? })

@@ -1,4 +1,4 @@
-//! `GEOSEARCH` and its relatives.
+//! `GEOSEARCH`, `GEORADIUS` and their variants.
 
 use super::cover;
 use super::grid::{self, Position};
@@ -151,7 +151,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 struct Found<'v> {
     entry: Entry<'v>,
     position: Position,
-    /// Metres from the centre.
+    /// The distance from the centre in metres.
     distance: f64,
 }
 
@@ -186,7 +186,7 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
 fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
     let Some(area) = request.area().filter(|_| !set.is_empty()) else { return Vec::new() };
     let inside = |entry: Entry<'v>| {
-        // A set that other commands made may have scores that are no positions.
+        // A set written by other commands may contain scores that do not encode positions.
         if !grid::is_position(entry.score) {
             return None;
         }
@@ -200,7 +200,7 @@ fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
     if request.takes_any {
         found.truncate(count);
     }
-    // The nearest ones are meant if not all are wanted.
+    // `COUNT` without `ANY` selects the nearest members.
     let by_distance = request.count.filter(|_| !request.takes_any).map(|_| Order::NearestFirst);
     match request.order.or(by_distance) {
         Some(Order::NearestFirst) => found.sort_by(|one, other| one.distance.total_cmp(&other.distance)),

@@ -1,4 +1,4 @@
-//! Hashes: giving fields values.
+//! Hashes: setting and incrementing fields.
 
 use super::super::distinct::Distinct;
 use super::read::value;
@@ -14,10 +14,11 @@ use crate::reply::Reply;
 use crate::view::TAG_HASH;
 use smallvec::SmallVec;
 
-/// Bytes that a short element has besides its own; enough for a good guess.
+/// The estimated overhead of a short packed element, in bytes.
 const LENGTH_BYTES: usize = 2;
 
-/// Writes the hash with the fields and values in `pairs`, of which the last of a field counts; answers how many fields are new.
+/// Writes the fields and values in `pairs` to the hash. If a field repeats, the last value wins. Returns the
+/// number of new fields.
 pub(super) fn set<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -58,7 +59,7 @@ pub(super) fn set<'r>(
     Ok(fields.left())
 }
 
-/// The fields among fields and values.
+/// Returns the fields from a list of alternating fields and values.
 pub(super) fn fields_of<'r>(pairs: &[&'r [u8]]) -> Vec<&'r [u8]> {
     pairs.iter().step_by(2).copied().collect()
 }

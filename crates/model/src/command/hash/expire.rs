@@ -1,4 +1,4 @@
-//! Hashes: when single fields cease to exist.
+//! Hashes: expiry of individual fields.
 
 use super::super::distinct::without;
 use super::super::expiry::Unit;
@@ -138,7 +138,8 @@ pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     Ok(Reply::Array(replies.into_iter().map(Reply::Integer).collect()))
 }
 
-/// −2 for an absent field, −1 for one that lives as long as its hash, else what `told` computes from (expires at, now).
+/// Returns, for each field, −2 if it is absent, −1 if it has no expiry of its own, and otherwise
+/// `told(expires_at, now)`.
 fn lifetimes(context: &Context<'_, '_>, args: Args<'_>, told: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
     let (key, fields) = (args.at(1), only_fields(args.from(2))?);
     let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
@@ -153,7 +154,7 @@ fn lifetimes(context: &Context<'_, '_>, args: Args<'_>, told: fn(u64, u64) -> u6
     Ok(Reply::Array(fields.iter().map(reply).collect()))
 }
 
-/// Milliseconds as seconds: those of fields are rounded up.
+/// Converts milliseconds to seconds. Unlike key expiry, field expiry rounds up.
 fn seconds(milliseconds: u64) -> u64 {
     milliseconds.div_ceil(1_000)
 }

@@ -1,4 +1,4 @@
-//! Hashes: the fields behind `FIELDS` and their number, and the options around them.
+//! Hashes: parsing of `FIELDS numfields field …` and the options around it.
 
 use super::super::expiry::{Unit, absolute, invalid};
 use crate::element::FIELD_TIME_MAX;
@@ -15,7 +15,8 @@ fn wrong_number() -> ErrorReply {
 
 type Words<'r> = &'r [&'r [u8]];
 
-/// The words of the fields behind their number, and what follows. Each field has `width` words: 1, or 2 with its value.
+/// Parses a count followed by that many fields, and returns their words and the remaining words. Each field
+/// has `width` words: 1, or 2 with its value.
 fn counted(words: Words<'_>, width: usize) -> Result<(Words<'_>, Words<'_>), ErrorReply> {
     let (count, words) = words.split_first().ok_or_else(missing)?;
     let count = parse_i64(count).filter(|count| *count > 0);
@@ -24,7 +25,7 @@ fn counted(words: Words<'_>, width: usize) -> Result<(Words<'_>, Words<'_>), Err
     wanted.and_then(|wanted| words.split_at_checked(wanted)).ok_or_else(wrong_number)
 }
 
-/// The fields of a command that takes nothing else.
+/// Parses the fields of a command that has no options.
 pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
     let words = words.split_first().filter(|(first, _)| first.eq_ignore_ascii_case(b"FIELDS"));
     match counted(words.ok_or_else(missing)?.1, 1)? {
@@ -33,8 +34,8 @@ pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], E
     }
 }
 
-/// The fields of a command with options, which stand before them or behind. `option` takes one, with its argument from the words that follow; `false`:
-/// there is no such option.
+/// Parses the fields of a command whose options may precede or follow them. `option` parses one option,
+/// taking its argument from the following words, and returns `false` if the word is not an option.
 pub(super) fn fields_among<'r>(
     mut words: &'r [&'r [u8]],
     width: usize,
@@ -56,7 +57,8 @@ pub(super) fn fields_among<'r>(
     fields.ok_or_else(missing)
 }
 
-/// When a field is to expire, in Unix milliseconds: a time in `unit`, counted from `since_ms` or absolute. `name`: of the command.
+/// Parses the expiry of a field and returns it as absolute Unix milliseconds. The time is in `unit` and
+/// relative to `since_ms`, or absolute if that is `None`. `name` is the command name for error messages.
 pub(super) fn due_time(
     time: &[u8],
     unit: Unit,

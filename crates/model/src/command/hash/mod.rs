@@ -27,7 +27,7 @@ const COUNTED_FIELDS: Argument =
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const PER_HASH: &str = "O(N) where N is the size of the hash.";
 const PER_FIELD: &str = "O(N) where N is the number of fields named.";
-/// The Redis versions that brought the youngest of them.
+/// The Redis versions that introduced the newest hash commands.
 const SINCE_8: &str = "8.0.0";
 const SINCE_7_4: &str = "7.4.0";
 

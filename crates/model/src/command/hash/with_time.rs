@@ -1,4 +1,4 @@
-//! Hashes: `HGETEX` and `HSETEX`, which read or write fields and say at the same time when they expire.
+//! Hashes: `HGETEX` and `HSETEX`, which read or write fields and set their expiry in one command.
 
 use super::super::distinct::Distinct;
 use super::super::expiry::Unit;
@@ -14,18 +14,19 @@ use crate::packed::Packer;
 use crate::reply::Reply;
 use crate::view::TAG_HASH;
 
-/// What becomes of the due times of fields.
+/// The requested change to the expiry of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lifetime {
     /// `KEEPTTL`.
     Kept,
     /// `PERSIST`.
     Endless,
-    /// Until this time, Unix milliseconds.
+    /// Expire at this time, in Unix milliseconds.
     Until(u64),
 }
 
-/// Takes `EX`, `PX`, `EXAT`, `PXAT`, or the option without a time that `other` names; `false`: the word is none of these.
+/// Parses `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`, which takes no time. Returns `false` if the word
+/// is none of these.
 fn take<'r>(
     lifetime: &mut Option<Lifetime>,
     (word, behind): (&[u8], &mut std::slice::Iter<'r, &'r [u8]>),

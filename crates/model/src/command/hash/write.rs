@@ -11,7 +11,7 @@ use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::view::TAG_HASH;
 
-/// Deletes fields; answers how many there were.
+/// Deletes fields and returns how many of them existed.
 pub(super) fn delete<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -30,7 +30,8 @@ pub(super) fn hdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     delete(context, args.at(1), &hash, args.from(2)).map(Reply::count)
 }
 
-/// The values of fields that are deleted with it: one that is named again is gone already.
+/// Returns the values of fields that the command also deletes. A repeated field yields nil, because it has
+/// been deleted by then.
 pub(super) fn last_values(
     context: &Context<'_, '_>,
     hash: &Packed,

@@ -1,4 +1,4 @@
-//! Lists: commands that wait for an element. What they do once there is one.
+//! Lists: the evaluation of blocking commands, which takes effect once an element is available.
 
 use super::ends::{first_of, move_between, parse_several};
 use super::{BOTH_KEYS, COUNT, ENDS, FROM_ONE_TO_ANOTHER, spec};
@@ -65,7 +65,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.2.0", "Moves the last element of a list to the front of another, or of the same, and returns it; waits for one."),
 ];
 
-/// The keys among `numkeys key … LEFT | RIGHT [COUNT count]`, all of which is checked.
+/// Validates `numkeys key … LEFT | RIGHT [COUNT count]` and returns the keys.
 pub(crate) fn several<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
     parse_several(words).map(|(keys, ..)| keys)
 }

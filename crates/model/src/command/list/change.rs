@@ -1,4 +1,4 @@
-//! Lists: changes anywhere in them. What stays as it is, is copied in runs.
+//! Lists: changes at arbitrary indexes. Unchanged elements of a packed list are copied in runs.
 
 use super::position::{from, place};
 use crate::args::Args;
@@ -92,7 +92,7 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     if removed == 0 {
         return Ok(Reply::Integer(0));
     }
-    // Of the matches, counted from the first one.
+    // The number of matches to skip before removing any.
     let first = if count < 0 { all - removed } else { 0 };
     let mut left = Packer::new(list.bytes());
     let (mut kept, mut here, mut seen) = (list.iter(), list.iter(), 0);

@@ -1,4 +1,4 @@
-//! Lists: what happens at their ends.
+//! Lists: pushing, popping and moving elements at the ends.
 
 use super::position::from;
 use crate::args::Args;
@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::view::TAG_LIST;
 use std::iter::Take;
 
-/// What an element has besides in a packed list, at most, in bytes.
+/// The maximum overhead of an element in a packed list, in bytes.
 const LENGTH_BYTES: usize = 3;
 
 /// A key, and the elements that were taken from its list.
@@ -80,7 +80,7 @@ pub(super) fn rpushx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     push(context, args, End::Right, true)
 }
 
-/// Up to `count` elements at one end, in the order of the list, and all others.
+/// Splits a list into up to `count` elements at one end, in list order, and the remaining elements.
 fn split(list: &Packed, end: End, count: usize) -> (Take<Elements<'_>>, Run<'_>) {
     let count = count.min(list.len());
     match end {
@@ -187,7 +187,7 @@ pub(super) fn lmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
         .map_or(Reply::NilArray, |(key, taken)| Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)])))
 }
 
-/// Moves one element; within one list, too.
+/// Moves one element between two lists, or within one list.
 pub(super) fn move_between<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -233,7 +233,7 @@ pub(super) fn move_between<'r>(
     Ok(moved)
 }
 
-/// A list of `bytes` bytes and one more element.
+/// Packs `others` with `element` added at one end. `bytes` is the size of the list without the element.
 fn with(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
     let mut all = Packer::new(bytes.saturating_add(element.len() + LENGTH_BYTES));
     match end {

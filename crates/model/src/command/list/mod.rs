@@ -31,7 +31,7 @@ const BOTH_KEYS: [Argument; 2] = [Argument::key("source", 0), Argument::key("des
 const FROM_ONE_TO_ANOTHER: &[KeySpec] =
     &[KeySpec::range(1, 1, RW_ACCESS_DELETE), KeySpec::range(2, 2, RW_INSERT)];
 
-/// A list is one value, which a write copies and a look goes through.
+/// The complexity for a packed list: it is one value, which a write copies and a lookup scans.
 const PER_LIST: &str = "O(N) where N is the size of the list.";
 
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {

@@ -2,14 +2,15 @@
 
 use crate::packed::{Elements, Packed};
 
-/// The elements from the one at `place` on.
+/// Returns an iterator over the elements from index `place` on.
 pub(super) fn from(list: &Packed, place: usize) -> Elements<'_> {
     let mut rest = list.iter();
     rest.by_ref().take(place).for_each(drop);
     rest
 }
 
-/// The place that an index means in a list of this length, if there is one: negative ones count from the end.
+/// Resolves an index in a list of `length` elements, or returns `None` if it is out of range. Negative
+/// indexes count from the end.
 pub(super) fn place(index: i64, length: usize) -> Option<usize> {
     let distance = usize::try_from(index.unsigned_abs()).ok()?;
     let place = if index < 0 { length.checked_sub(distance)? } else { distance };

@@ -63,11 +63,11 @@ pub(super) fn tell_range<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Resul
 
 /// The options of `LPOS`.
 struct Search {
-    /// The match to begin with, from 1; negative: from the end.
+    /// The first match to return, counted from 1. A negative rank searches from the end.
     rank: i64,
-    /// How many matches to return as an array, 0 for all; none: a single one.
+    /// The number of matches to return as an array, 0 for all. `None` returns a single match.
     count: Option<usize>,
-    /// Elements to look at, 0 for all.
+    /// The maximum number of elements to examine, 0 for all.
     length_max: usize,
 }
 
@@ -89,7 +89,7 @@ impl Search {
         Ok(search)
     }
 
-    /// The places of the matches that are asked for, in the order in which they are found.
+    /// Returns the indexes of the requested matches, in the order in which they are found.
     fn places(&self, context: &Context<'_, '_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<usize>, Stop> {
         let looked_at = if self.length_max == 0 { list.len() } else { self.length_max.min(list.len()) };
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);

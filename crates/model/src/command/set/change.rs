@@ -9,10 +9,10 @@ use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
 use crate::view::TAG_SET;
 
-/// Bytes that a short element has besides its own; enough for a good guess.
+/// The estimated overhead of a short packed element, in bytes.
 const LENGTH_BYTES: usize = 2;
 
-/// Adds members; answers how many are new.
+/// Adds members and returns how many are new.
 fn add<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -37,7 +37,7 @@ fn add<'r>(
     Ok(members.left())
 }
 
-/// Removes members; answers how many there were.
+/// Removes members and returns how many of them existed.
 fn remove<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],

@@ -1,4 +1,4 @@
-//! Sets made of others.
+//! Sets: intersection, union and difference.
 
 use super::super::distinct::Distinct;
 use crate::args::Args;
@@ -10,17 +10,18 @@ use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
 use crate::view::TAG_SET;
 
-/// A member, and the set that has it.
+/// A member, and the set that contains it.
 type Found<'s> = (&'s Packed, &'s [u8]);
 
-/// How sets are put together, and where the result lies.
+/// A set operation, and the operand that contains its whole result.
 type Combine = (for<'s> fn(&'s [Packed]) -> Vec<Found<'s>>, Within);
 
 const INTERSECTION: Combine = (intersection, Within::Smallest);
 const UNION: Combine = (union, Within::None);
 const DIFFERENCE: Combine = (difference, Within::First);
 
-/// What matters of the sets of the keys, absent ones too. All of them are in memory at once, and have as much room there as a reply.
+/// Reads the relevant members of the sets under `keys`; absent sets are empty. All are in memory at once, so
+/// their total size is bounded by the reply limit.
 fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: Within) -> Result<Vec<Packed>, Stop> {
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
     let all = context.operands((keys, &[TAG_SET]), within, &mut |set| {
@@ -39,7 +40,7 @@ fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: Within) -> Result<Vec
 fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     let Some(smallest) = sets.iter().min_by_key(|set| set.len()) else { return Vec::new() };
     let candidates = Distinct::of(smallest.iter());
-    // In how many of the sets each candidate was found, as long as none lacked it.
+    // For each candidate, the number of consecutive sets, from the first on, that contain it.
     let mut found_in = vec![0; candidates.len()];
     for (number, set) in sets.iter().enumerate() {
         let mut is_empty = true;

@@ -30,7 +30,7 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
         .available(Available::No)
 }
 
-/// A set made of others, as a reply.
+/// Builds the specification of a set operation that returns its result.
 const fn combined(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -2, run)
         .keys(-1, 1, RO_ACCESS)
@@ -42,7 +42,7 @@ const fn combined(name: &'static str, run: DataFn) -> CommandSpec {
 
 const STORED: &[Argument] = &[Argument::key("destination", 0), Argument::key("key", 1).multiple()];
 
-/// A set made of others, in a key.
+/// Builds the specification of a set operation that stores its result in a key.
 const fn stored(name: &'static str, run: DataFn, keys: &'static [KeySpec]) -> CommandSpec {
     spec(name, -3, run)
         .key_specs(keys)

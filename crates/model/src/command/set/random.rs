@@ -11,13 +11,14 @@ use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::view::{TAG_SET, WholeRead};
 
-/// `SPOP` writes the rest of a set anew if it has at most so many members …
+/// The maximum size of a set that `SPOP` rewrites in order to get rid of its tombstones.
 const REWRITTEN_MAX: u64 = POPPED_APART_MAX;
-/// … and so many deleted ones were read across for it.
+/// `SPOP` rewrites such a set if it had to skip at least this many deleted members.
 const CROSSED_MIN: u64 = 2_048;
-/// … or so many for each member that is left.
+/// `SPOP` also rewrites such a set if it had to skip at least this many deleted members per remaining member.
 const CROSSED_FOR_MEMBER_MIN: u64 = 4;
-/// With so many it joins a command that waits for elements already: a pop in between would make that one's read worthless.
+/// The lower threshold that applies if another command is already waiting for the set's elements. `SPOP` then
+/// joins that read, because a pop in between would invalidate it.
 const CROSSED_TO_JOIN_MIN: u64 = CROSSED_MIN / 8;
 
 pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -41,7 +42,8 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
     Ok(Reply::Array(chosen.into_iter().map(share).collect()))
 }
 
-/// Members of which some are popped: the whole set once reading across those popped before costs more than writing the rest anew, without them.
+/// Reads the members to pop from. Returns the whole set, which causes it to be rewritten, once skipping
+/// previously popped members costs more than rewriting the remaining ones.
 fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<Packed, Stop> {
     let before = context.view().crossed();
     let part = context.part(key, TAG_SET, &Part::Random(wanted));

@@ -69,7 +69,7 @@ fn sort_ro<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     answer(context, args.at(1), &options)
 }
 
-/// What is sorted, and the tag of its type; an absent key is an empty list.
+/// Returns the collection to sort and its type tag. An absent key is an empty list.
 fn source(context: &Context<'_, '_>, key: &[u8]) -> Result<(Packed, u8), Stop> {
     match context.record(key)? {
         None => Ok((Packed::default(), TAG_LIST)),
@@ -98,7 +98,7 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
     let mut allowance = Allowance::new(context);
     let ordered = order::ordered(context, elements, tag, options, &mut allowance)?;
     let chosen = ordered.get(options.chosen(ordered.len())).unwrap_or_default();
-    // Without GET the elements themselves are what is asked for.
+    // Without `GET`, the elements themselves are returned.
     let patterns = if options.get.is_empty() { &[Pattern::Element][..] } else { &options.get };
     if options.store.is_none() {
         context.room().take_items(chosen.len().saturating_mul(patterns.len()))?;
@@ -130,7 +130,8 @@ fn store<'r>(
     values: impl Iterator<Item = Option<Bytes>>,
 ) -> Result<Reply, Stop> {
     let mut list = Packer::new(0);
-    // An element has at least one byte there: a list of so many is over the limit already.
+    // Each packed element takes at least one byte, so a list with this many elements already exceeds the
+    // limit.
     values.take(COPIED_BYTES_MAX).for_each(|value| list.push(&value.unwrap_or_default()));
     let length = list.len();
     if length == 0 {

@@ -7,13 +7,13 @@ use crate::number;
 use crate::spec::keys::option_value;
 use std::ops::Range;
 
-/// What a `SORT` asks for.
+/// The parsed options of `SORT`.
 #[derive(Debug)]
 pub(super) struct Options<'r> {
     pub(super) is_descending: bool,
     /// Bytes are compared, not numbers.
     pub(super) is_alpha: bool,
-    /// `BY` with something that is no pattern: the elements stay in their order.
+    /// Set if the argument of `BY` contains no `*`, which leaves the elements in their order.
     pub(super) keeps_order: bool,
     pub(super) by: Option<Pattern<'r>>,
     pub(super) get: Vec<Pattern<'r>>,
@@ -23,7 +23,7 @@ pub(super) struct Options<'r> {
 }
 
 impl<'r> Options<'r> {
-    /// Reads all words behind the key.
+    /// Parses all words after the key.
     pub(super) fn read(args: Args<'r>, may_store: bool) -> Result<Options<'r>, ErrorReply> {
         let mut options = Options {
             is_descending: false,
@@ -69,7 +69,7 @@ impl<'r> Options<'r> {
         Ok(options)
     }
 
-    /// The first option whose keys may be in other slots than `sorted`.
+    /// Returns the name of the first option whose keys may be in a different slot than the key `sorted`.
     pub(super) fn spreading(&self, sorted: &[u8]) -> Option<&'static str> {
         let spreads = |pattern: &Pattern<'_>| !pattern.stays_beside(sorted);
         match () {
@@ -79,7 +79,7 @@ impl<'r> Options<'r> {
         }
     }
 
-    /// The places of those that are asked for, among so many.
+    /// Returns the indexes that `LIMIT` selects from `length` elements.
     pub(super) fn chosen(&self, length: usize) -> Range<usize> {
         let at_most = |number: i64| usize::try_from(number).unwrap_or(usize::MAX).min(length);
         let first = at_most(self.limit.0.max(0));
@@ -88,13 +88,13 @@ impl<'r> Options<'r> {
     }
 }
 
-/// Whether a `SORT` of these words reads keys that patterns make.
+/// Returns whether a `SORT` with these words reads keys generated from patterns.
 pub(super) fn makes_keys(args: Args<'_>) -> bool {
     let is_made = |pattern: &Pattern<'_>| matches!(pattern, Pattern::Key { .. });
     Options::read(args, true).is_ok_and(|options| options.by.iter().chain(&options.get).any(is_made))
 }
 
-/// The place of the key behind `STORE`.
+/// Returns the index of the key after `STORE`.
 pub(super) fn place_of_destination(args: Args<'_>) -> Option<usize> {
     option_value(args, 2, "STORE", &[("LIMIT", 2), ("GET", 1), ("BY", 1), ("STORE", 1)])
 }

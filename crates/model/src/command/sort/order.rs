@@ -8,7 +8,7 @@ use crate::float;
 use crate::view::TAG_SET;
 use std::cmp::Ordering;
 
-/// Puts the elements of a collection of the type with this tag into the order that the options ask for.
+/// Sorts the elements of a collection of type `tag` as the options specify.
 pub(super) fn ordered<'l>(
     context: &Context<'_, '_>,
     mut elements: Vec<&'l [u8]>,
@@ -19,7 +19,7 @@ pub(super) fn ordered<'l>(
     let is_descending = options.is_descending;
     if options.keeps_order {
         if tag == TAG_SET && options.store.is_some() {
-            // A set has no order that a list could keep.
+            // A set has no order of its own, so sort it before storing it as a list.
             sort(&mut elements, is_descending, Ord::cmp);
         } else if tag != TAG_SET && is_descending {
             elements.reverse();
@@ -60,7 +60,8 @@ fn sort<T>(items: &mut [T], is_descending: bool, compare: impl Fn(&T, &T) -> Ord
     }
 }
 
-/// A number as C's `strtod` reads it: space in front does no harm, a zero byte ends the text, and an empty text is 0.
+/// Parses a number as C's `strtod` does: leading whitespace is ignored, a zero byte ends the text, and an
+/// empty text is 0.
 fn weight(text: &[u8]) -> Result<f64, ErrorReply> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {

@@ -1,4 +1,4 @@
-//! The patterns behind `BY` and `GET`, and the keys that they make.
+//! The patterns of `BY` and `GET`, and the lookup of the keys that they generate.
 
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
@@ -9,15 +9,15 @@ use crate::view::{TAG_HASH, TAG_STRING};
 use bytes::Bytes;
 use std::collections::HashMap;
 
-/// Keys that one command reads at most: a view may have to fetch each of them from the disk.
+/// The maximum number of keys that one command reads. A view may have to fetch each of them from the disk.
 const KEYS_MAX: usize = 10_000;
 
-/// What is looked up for each element.
+/// A pattern that specifies what to look up for each element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pattern<'r> {
     /// `#`: the element itself.
     Element,
-    /// Without a `*` there is no place for the element, and nothing is found.
+    /// A pattern without `*`, into which the element cannot be substituted. It finds nothing.
     Nothing,
     /// The string at a key, or a field of the hash there: `weight:*`, `user:*->name`.
     Key { before: &'r [u8], behind: &'r [u8], field: Option<&'r [u8]> },
@@ -42,15 +42,16 @@ impl<'r> Pattern<'r> {
         }
     }
 
-    /// Whether its keys are in the slot of `sorted`, whatever the elements are.
+    /// Returns whether all generated keys are in the slot of the key `sorted`, regardless of the elements.
     pub(super) fn stays_beside(&self, sorted: &[u8]) -> bool {
         let Pattern::Key { before, .. } = self else { return true };
-        // A hash tag that ends before the element begins.
+        // This requires a hash tag that is closed before the substituted element.
         let has_tag = hashed_part(before).len() < before.len();
         has_tag && slot(before) == slot(sorted)
     }
 
-    /// Looks up what belongs to each of the elements. A key that the view has to fetch does not end the search, so that all such keys are fetched together.
+    /// Looks up the value for each element. The lookup continues past keys that the view has to fetch, so
+    /// that they are all fetched together.
     pub(super) fn look_up<'l>(
         &self,
         context: &Context<'_, '_>,
@@ -96,7 +97,7 @@ fn value(context: &Context<'_, '_>, key: &[u8], field: Option<&[u8]>) -> Result<
     }
 }
 
-/// What a pattern found.
+/// The values that a pattern has found.
 pub(super) enum Column<'l> {
     /// The elements themselves.
     Elements,
@@ -107,7 +108,7 @@ pub(super) enum Column<'l> {
 }
 
 impl Column<'_> {
-    /// What belongs to an element of `collection`.
+    /// Returns the value for an element of `collection`.
     pub(super) fn of(&self, element: &[u8], collection: &Packed) -> Option<Bytes> {
         match self {
             Column::Elements => Some(collection.share(element)),
@@ -117,7 +118,7 @@ impl Column<'_> {
     }
 }
 
-/// What one command may still look up.
+/// The remaining budget of keys and bytes that a command may look up.
 pub(super) struct Allowance {
     keys: usize,
     values: Room,

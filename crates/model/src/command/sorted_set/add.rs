@@ -42,12 +42,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.2.0", "Adds to the score of a member; an absent one has 0."),
 ];
 
-/// What the words between the key and the first score ask for.
+/// The options of `ZADD`, between the key and the first score.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AddOptions {
-    /// `NX`: add members, and leave those alone that are there.
+    /// `NX`: only add new members, and do not update existing ones.
     pub(crate) only_new: bool,
-    /// `XX`: the other way round.
+    /// `XX`: only update existing members.
     pub(crate) only_present: bool,
     /// `GT`: change a score only if it rises.
     only_greater: bool,
@@ -60,7 +60,7 @@ pub(crate) struct AddOptions {
 }
 
 impl AddOptions {
-    /// Takes the option `word`; false if it is none.
+    /// Applies the option `word`. Returns `false` if it is not an option.
     fn take(&mut self, word: &[u8]) -> bool {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         let flag = if is(b"NX") {
@@ -100,7 +100,8 @@ impl AddOptions {
         Err(ErrorReply::new(text))
     }
 
-    /// The score that a member gets which has `current`, if it is in the set; `None` if the options keep it as it is.
+    /// Returns the new score of a member whose score is `current` (`None` if it is absent). Returns `None` if
+    /// the options prevent the change.
     fn score(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, ErrorReply> {
         let Some(current) = current else {
             return Ok((!self.only_present).then_some(given));

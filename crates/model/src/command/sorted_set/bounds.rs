@@ -1,4 +1,4 @@
-//! Which members a range means: by rank, by score or by name.
+//! The bounds of sorted set ranges: by rank, by score or by name.
 
 use super::entry::{count, entries};
 use crate::element::{NameLimit, NameRange, Part, ScoreRange};
@@ -11,22 +11,23 @@ use std::ops::Range;
 /// The two ends of a range, the lower one first.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Bounds<'r> {
-    /// Places, both included; negative ones count from the end.
+    /// Inclusive ranks. Negative ranks count from the end.
     Ranks(i64, i64),
     /// Scores.
     Scores(ScoreEnd, ScoreEnd),
-    /// Members by their bytes. Means something only where all scores are equal, and otherwise what it means in Redis.
+    /// Members in byte order. This is meaningful only if all scores are equal; otherwise the result matches
+    /// that of Redis.
     Names(NameEnd<'r>, NameEnd<'r>),
 }
 
-/// An end of a range of scores: `1.5`, or `(1.5` without 1.5 itself.
+/// A bound of a score range: `1.5` (inclusive) or `(1.5` (exclusive).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ScoreEnd {
     score: f64,
     is_excluded: bool,
 }
 
-/// An end of a range of members.
+/// A bound of a range of member names.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NameEnd<'r> {
     /// `-`.
@@ -58,7 +59,8 @@ impl<'r> Bounds<'r> {
         }
     }
 
-    /// The part of a set that has the members in the range, without the first `skip` of them, and at most `count`.
+    /// Returns the part of a set that contains up to `count` members of the range, after skipping the first
+    /// `skip`.
     pub(super) fn part(&self, is_reversed: bool, (skip, count): (usize, usize)) -> Part<'r> {
         match self {
             Bounds::Ranks(start, stop) => Part::Ranks { start: *start, stop: *stop, is_reversed },
@@ -66,7 +68,7 @@ impl<'r> Bounds<'r> {
                 let scores = ScoreRange::new((min.score, !min.is_excluded), (max.score, !max.is_excluded));
                 Part::Scores { scores, is_reversed, skip, count }
             }
-            // Ends that are the wrong way round.
+            // The bounds are reversed, so the range is empty.
             Bounds::Names(NameEnd::Highest, _) | Bounds::Names(_, NameEnd::Lowest) => Part::Named(&[]),
             Bounds::Names(min, max) => {
                 let names = NameRange { min: min.limit(), max: max.limit() };
@@ -75,8 +77,8 @@ impl<'r> Bounds<'r> {
         }
     }
 
-    /// The places of the members in the range, counted from the lowest score. `is_reversed`: ranks count from the highest, and names are searched
-    /// from there.
+    /// Returns the indexes of the members in the range, counted from the lowest score. If `is_reversed`, the
+    /// given ranks count from the highest score, and names are searched from that end.
     pub(super) fn places(&self, set: &Packed, is_reversed: bool) -> Range<usize> {
         match self {
             Bounds::Ranks(start, stop) => {
@@ -100,7 +102,8 @@ impl<'r> Bounds<'r> {
 fn by_name(names: &[&[u8]], min: NameEnd<'_>, max: NameEnd<'_>, is_reversed: bool) -> Range<usize> {
     let (is_low_enough, is_high_enough) =
         (|name: &&[u8]| max.is_above(name), |name: &&[u8]| min.is_below(name));
-    // Where scores differ, names are not in order: Redis looks at the two ends first, then from one of them.
+    // If scores differ, the names are not sorted. Like Redis, check both ends first and then scan from one of
+    // them.
     if !names.last().is_some_and(is_high_enough) || !names.first().is_some_and(is_low_enough) {
         return 0..0;
     }
@@ -120,17 +123,17 @@ impl ScoreEnd {
             [b'(', rest @ ..] => (true, rest),
             all => (false, all),
         };
-        // Nothing is 0 to Redis, and spaces before the number are none.
+        // Redis parses an empty bound as 0 and ignores leading whitespace.
         let score = if text.is_empty() { Some(0.0) } else { float::parse_rounded(text.trim_ascii_start()) };
         Some(ScoreEnd { score: score?, is_excluded })
     }
 
-    /// Whether a range that begins here has this score, or ends before it.
+    /// Returns whether `score` satisfies this bound as a lower bound.
     fn is_below(self, score: f64) -> bool {
         if self.is_excluded { self.score < score } else { self.score <= score }
     }
 
-    /// Whether a range that ends here has this score, or begins behind it.
+    /// Returns whether `score` satisfies this bound as an upper bound.
     fn is_above(self, score: f64) -> bool {
         if self.is_excluded { self.score > score } else { self.score >= score }
     }

@@ -1,4 +1,4 @@
-//! Writing a sorted set again: what does not change is copied in long runs.
+//! Rewriting of packed sorted sets. Unchanged members are copied in runs.
 
 use super::entry::Entry;
 use crate::context::Context;
@@ -8,7 +8,8 @@ use crate::reply::Reply;
 use crate::view::TAG_SORTED_SET;
 use std::ops::Range;
 
-/// `old` without the members that `goes` names, and with `new` ones, which are in order and not among those that stay.
+/// Returns `old` without the members for which `goes` returns true, merged with `new`. The new entries must
+/// be sorted and distinct from the remaining members.
 pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], goes: impl Fn(&[u8]) -> bool) -> Packer {
     let added = new.iter().fold(0usize, |sum, entry| sum.saturating_add(entry.packed_bytes()));
     let mut packer = Packer::new(old.bytes().saturating_add(added));
@@ -38,7 +39,7 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], goes: impl Fn(&[u8]) ->
     packer
 }
 
-/// `old` without the members at these places.
+/// Returns `old` without the members at these indexes.
 pub(super) fn without(old: &Packed, places: &Range<usize>) -> Packer {
     let mut packer = Packer::new(old.bytes());
     let begin = old.iter();
@@ -50,8 +51,8 @@ pub(super) fn without(old: &Packed, places: &Range<usize>) -> Packer {
     packer
 }
 
-/// Gives `key` a set of these members, which are in order, in place of whatever it had, and answers how many they are. Without any, the key ceases
-/// to exist.
+/// Replaces the value of `key` with a sorted set of `entries`, which must be sorted, and returns their number
+/// as the reply. If there are none, the key is deleted.
 pub(crate) fn store<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],

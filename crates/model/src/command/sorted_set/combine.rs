@@ -1,4 +1,5 @@
-//! Unions, intersections and differences of sorted sets; of sets, too, whose members all have the score 1.
+//! Unions, intersections and differences of sorted sets. Plain sets are also accepted as inputs; their
+//! members have the score 1.
 
 use super::change::store;
 use super::entry::{Entry, reply};
@@ -69,7 +70,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.2.0", "Stores the members of the first set that none of the others has."),
 ];
 
-/// What becomes of the sets.
+/// A set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -77,7 +78,7 @@ enum Operation {
     Diff,
 }
 
-/// What becomes of the scores of a member.
+/// How the scores of a member are combined.
 #[derive(Debug, Clone, Copy)]
 enum Aggregate {
     Sum,
@@ -105,7 +106,7 @@ fn number_or_zero(score: f64) -> f64 {
 struct Input {
     elements: Packed,
     is_set: bool,
-    /// Its members, those that were not read included.
+    /// The total number of members, including those that were not read.
     size: usize,
     weight: f64,
 }
@@ -126,24 +127,24 @@ impl Input {
     }
 }
 
-/// A member of the result, and the set that lends its bytes.
+/// The score of a member of the result, and the set whose memory holds its name.
 struct Found<'v> {
     score: f64,
     from: &'v Packed,
-    /// Sets of an intersection, besides the first, that have the member.
+    /// For an intersection, the number of sets after the first that contain the member.
     also_in: usize,
 }
 
-/// What a command asks for, its sets read.
+/// A parsed command, with its input sets already read.
 struct Request {
     inputs: Vec<Input>,
     aggregate: Aggregate,
     has_scores: bool,
-    /// Members that `ZINTERCARD` counts at most; 0: all.
+    /// The maximum number of members that `ZINTERCARD` counts; 0 for no limit.
     limit: usize,
 }
 
-/// Which options there are besides `WEIGHTS` and `AGGREGATE`.
+/// The kind of result, which determines the options allowed besides `WEIGHTS` and `AGGREGATE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Members,
@@ -152,7 +153,8 @@ enum Outcome {
 }
 
 impl Request {
-    /// Reads the words from the number of keys in word `at` on, and the keys. As in Redis the keys come before the options behind them.
+    /// Parses the words starting with the number of keys at index `at`, and reads the keys. As in Redis, the
+    /// keys are checked before the options that follow them.
     fn read<'r>(
         context: &Context<'_, 'r>,
         args: Args<'r>,
@@ -215,10 +217,10 @@ impl Request {
         Ok(())
     }
 
-    /// The result, in order.
+    /// Computes the result, sorted by score and member.
     fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
         if operation != Operation::Diff {
-            // Redis adds up the scores of the smallest set first, which counts where sums are rounded.
+            // Redis sums the scores starting with the smallest set. The order affects rounding.
             self.inputs.sort_by_key(|input| input.size);
         }
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };

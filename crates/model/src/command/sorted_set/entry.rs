@@ -12,28 +12,28 @@ pub(crate) struct Entry<'v> {
     pub(crate) member: &'v [u8],
 }
 
-/// Bytes of a packed score with its length, and of the length of a member.
+/// The overhead of a packed entry in bytes: the score with its length, and the length of the member.
 const OVERHEAD_BYTES: usize = 12;
 
 impl<'v> Entry<'v> {
-    /// From two elements of a packed sorted set.
+    /// Decodes an entry from two elements of a packed sorted set.
     pub(crate) fn read((score_element, member): (&'v [u8], &'v [u8])) -> Entry<'v> {
         Entry { score: score(score_element), member }
     }
 
-    /// Where it stands beside another: by score, then by the bytes of the member.
+    /// Compares two entries by score, then by the bytes of the member.
     pub(crate) fn place(&self, other: &Entry<'_>) -> Ordering {
         let by_score = self.score.partial_cmp(&other.score).unwrap_or(Ordering::Equal);
         by_score.then_with(|| self.member.cmp(other.member))
     }
 
-    /// Adds it to a set that is written. −0 becomes 0, as in the small sets of Redis.
+    /// Appends the entry to a packed set. −0 becomes 0, as in Redis' small sorted sets.
     pub(crate) fn pack(&self, into: &mut Packer) {
         into.push(&score_bytes(self.score + 0.0));
         into.push(self.member);
     }
 
-    /// About how many bytes it has when it is packed.
+    /// Returns the approximate packed size in bytes.
     pub(crate) fn packed_bytes(&self) -> usize {
         self.member.len().saturating_add(OVERHEAD_BYTES)
     }
@@ -49,7 +49,7 @@ pub(crate) fn count(set: &Packed) -> usize {
     set.len() / 2
 }
 
-/// Members as a reply, in the order in which they come; with their scores, if that was asked for.
+/// Builds a reply from members in the given order, with their scores if `has_scores`.
 pub(super) fn reply<'v>(entries: impl Iterator<Item = (&'v Packed, Entry<'v>)>, has_scores: bool) -> Reply {
     let member = |set: &Packed, entry: &Entry<'_>| Reply::Bulk(set.share(entry.member));
     if has_scores {

@@ -84,7 +84,8 @@ fn zrevrank<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     rank_of(context, args, "zrevrank", |below, all| all - below - 1)
 }
 
-/// `rank`: from the number of members below and of all.
+/// Executes `ZRANK` or `ZREVRANK`. `rank` computes the result from the number of lower members and the total
+/// number of members.
 fn rank_of<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

@@ -1,8 +1,9 @@
-//! Sorted sets: what their commands share.
+//! Sorted set commands.
 //!
-//! - [`entry`]: members with their scores, read in place; [`named`]: the scores of members that a command names; [`change`]: writing a set again;
-//!   [`bounds`]: which members a range means.
-//! - The commands: [`add`], [`members`], [`range`], [`part`] (counting and removing ranges), [`pop`], [`sample`], [`combine`].
+//! - Shared code: [`entry`] reads members and scores in place, [`named`] looks up the scores of named
+//!   members, [`change`] rewrites a set, and [`bounds`] resolves ranges.
+//! - The commands: [`add`], [`members`], [`range`], [`part`] (counting and removing ranges), [`pop`],
+//!   [`sample`], [`combine`].
 
 pub(crate) use pop::several;
 
@@ -21,7 +22,7 @@ pub(crate) mod pop;
 pub(crate) mod range;
 pub(crate) mod sample;
 
-/// What a command says whose cost follows from the encoding.
+/// The documented complexity of commands whose cost is determined by the encoding.
 const ONE_PASS: &str = "O(N) where N is the number of members.";
 
 const READ: Flags = Flags::READONLY;

@@ -1,4 +1,4 @@
-//! Members that a command names, looked up in one pass over a set, however many they are.
+//! Looks up any number of named members in a single pass over a sorted set.
 
 use super::entry::entries;
 use crate::command::distinct::Distinct;
@@ -7,7 +7,7 @@ use crate::packed::Packed;
 /// Each named member once, with its score if it is in the set.
 pub(crate) struct Named<'r> {
     members: Distinct<'r>,
-    /// Of each member, at its place.
+    /// The score of each member, by its index in `members`.
     scores: Vec<Option<f64>>,
 }
 
@@ -27,7 +27,7 @@ impl<'r> Named<'r> {
         Named { members, scores }
     }
 
-    /// The place of a named member among all of them.
+    /// Returns the index of a member among the named ones.
     pub(crate) fn place(&self, member: &[u8]) -> Option<usize> {
         self.members.place(member)
     }

@@ -53,10 +53,11 @@ fn zlexcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply,
     count(context, args, Bounds::names(args.at(2), args.at(3))?)
 }
 
-/// Skips no member, and leaves none out.
+/// The offset and count that select all members.
 const ALL: (usize, usize) = (0, usize::MAX);
 
-/// The places of the members in the range. Of an expanded set, only these were read.
+/// Returns the indexes in `set` of the members in the range. For an expanded set, `set` contains only those
+/// members.
 fn places(context: &Context<'_, '_>, key: &[u8], set: &Packed, bounds: Bounds<'_>) -> Range<usize> {
     if context.is_part(key) { 0..entry::count(set) } else { bounds.places(set, false) }
 }

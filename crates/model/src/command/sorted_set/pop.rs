@@ -1,4 +1,4 @@
-//! Taking the members with the lowest or the highest scores.
+//! Popping the members with the lowest or highest scores.
 
 use super::change::without;
 use super::entry::{Entry, count, entries};
@@ -85,7 +85,7 @@ enum End {
 }
 
 impl End {
-    /// What is looked at to take so many members.
+    /// Returns the part to read in order to pop `wanted` members.
     fn part(self, wanted: usize) -> Part<'static> {
         let is_reversed = self == End::Highest;
         match i64::try_from(wanted).unwrap_or(i64::MAX) {
@@ -112,14 +112,15 @@ fn pop_one_key<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> R
     let set = context.part(args.at(1), TAG_SORTED_SET, &end.part(wanted.unwrap_or(1)))?;
     let taken = take(context, args.at(1), &set, end, wanted.unwrap_or(1))?;
     let pairs = taken.iter().map(|entry| (Reply::Bulk(set.share(entry.member)), Reply::Double(entry.score)));
-    // Without a count, RESP3 has no pair around the one member and its score either.
+    // Without a count, the reply is a flat array, even in RESP3.
     Ok(match wanted {
         Some(_) => Reply::Pairs(pairs.collect()),
         None => Reply::Array(pairs.flat_map(|(member, score)| [member, score]).collect()),
     })
 }
 
-/// Removes up to `wanted` members from `set`, which is at `key`; the first one is that at the very end.
+/// Removes up to `wanted` members from `set`, which is stored at `key`, and returns them starting with the
+/// outermost one.
 fn take<'v, 'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -165,7 +166,7 @@ fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usiz
     Ok((keys, end, wanted))
 }
 
-/// The keys among `numkeys key … MIN | MAX [COUNT count]`, all of which is checked.
+/// Validates `numkeys key … MIN | MAX [COUNT count]` and returns the keys.
 pub(crate) fn several<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
     parse_several(words).map(|(keys, ..)| keys)
 }

@@ -1,4 +1,4 @@
-//! `ZRANGE` and its relatives: members in a range.
+//! `ZRANGE` and its variants, which return or store the members in a range.
 
 use super::bounds::Bounds;
 use super::change::store;
@@ -90,7 +90,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.2.0", "Stores the members in a range of ranks, scores or names as another sorted set."),
 ];
 
-/// What a range is told by.
+/// The kind of bounds of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -98,17 +98,18 @@ enum By {
     Name,
 }
 
-/// A request for members, as all these commands have it.
+/// A parsed range query, common to all these commands.
 struct Query<'r> {
     bounds: Bounds<'r>,
     is_reversed: bool,
-    /// Members to leave out at the beginning, and how many to take at most; negative: all.
+    /// The offset and maximum count of `LIMIT`. A negative count means all.
     limit: (i64, i64),
     has_scores: bool,
 }
 
 impl<'r> Query<'r> {
-    /// Reads the words behind the key in word `key`. `by` and `is_reversed`: what the command's name says already. `stores`: takes no `WITHSCORES`.
+    /// Parses the words after the key at index `key`. `by` and `is_reversed` are set if the command's name
+    /// implies them. If `stores` is set, `WITHSCORES` is not allowed.
     fn parse(
         args: Args<'r>,
         key: usize,
@@ -154,13 +155,13 @@ impl<'r> Query<'r> {
         Ok(Query { bounds, is_reversed, limit, has_scores })
     }
 
-    /// What the query looks at.
+    /// Returns the part of the set that the query reads.
     fn part(&self) -> Part<'r> {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         self.bounds.part(self.is_reversed, (size(self.limit.0), size(self.limit.1)))
     }
 
-    /// The members, from the lowest score to the highest even if the reply is to have them the other way round.
+    /// Returns the selected members in ascending order, even if the reply is reversed.
     fn select<'v>(&self, set: &'v Packed, is_part: bool) -> Vec<Entry<'v>> {
         if is_part {
             return entries(set).collect();

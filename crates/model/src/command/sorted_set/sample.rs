@@ -57,7 +57,7 @@ fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
         None => count(&set),
     };
     if matches!(wanted, Count::Different(wanted) if wanted >= chosen.len() && chosen.len() == size) {
-        // All of them come from the highest score to the lowest, as in Redis.
+        // As in Redis, a whole set is returned in descending order of score.
         chosen.reverse();
     }
     Ok(reply(chosen.into_iter().map(|entry| (&set, entry)), has_scores))

@@ -1,4 +1,4 @@
-//! Streams: entries come and go.
+//! Streams: `XADD`, `XTRIM`, `XDEL` and `XSETID`.
 
 use super::entries::Stream;
 use super::id::{NewId, StreamId};
@@ -80,7 +80,7 @@ pub(super) fn xdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(Reply::Integer(deleted))
 }
 
-/// What `XSETID` sets besides the last id.
+/// The optional values that `XSETID` sets in addition to the last id.
 #[derive(Default)]
 struct Given {
     entries_added: Option<u64>,

@@ -13,7 +13,7 @@ use crate::room::Room;
 
 /// How many entries `XAUTOCLAIM` claims unless `COUNT` says otherwise.
 const COUNT: usize = 100;
-/// It looks at so many times more.
+/// `XAUTOCLAIM` examines at most this many pending entries per entry to claim.
 const ATTEMPTS: usize = 10;
 
 /// A claim under evaluation.
@@ -21,32 +21,32 @@ struct Claim<'r> {
     stream: Stream<'r>,
     group: Group,
     consumer: &'r [u8],
-    /// Entries that were delivered later than so long ago stay where they are.
+    /// The minimum idle time. Entries delivered more recently are not claimed.
     idle_ms_min: u64,
     delivered_at: u64,
-    /// Instead of one more delivery.
+    /// The delivery count to set (`RETRYCOUNT`) instead of incrementing it.
     deliveries: Option<u64>,
-    /// Whether entries that aren't pending become so.
+    /// Whether entries that are not pending are claimed as well (`FORCE`).
     is_forced: bool,
     only_ids: bool,
     room: Room,
 }
 
-/// What became of an entry.
+/// The result of claiming one entry.
 enum Claimed {
     Yes(Reply),
-    /// It is pending for too short a time, or not pending at all.
+    /// The entry has not been idle long enough, or is not pending.
     No,
-    /// It is no longer in the stream, and so not pending any more.
+    /// The entry has been deleted from the stream, and is now no longer pending.
     Deleted,
 }
 
-/// A number with the error of its own that a command has for it.
+/// Parses an integer argument, with the command-specific error message.
 fn number(word: &[u8], what: &str, command: &str) -> Result<i64, ErrorReply> {
     parse_i64(word).ok_or_else(|| ErrorReply::new(format!("ERR Invalid {what} argument for {command}")))
 }
 
-/// Negative ones count as 0.
+/// Parses the minimum idle time. Negative values count as 0.
 fn idle_ms_min(args: Args<'_>, command: &str) -> Result<u64, ErrorReply> {
     Ok(u64::try_from(number(args.at(4), "min-idle-time", command)?).unwrap_or(0))
 }
@@ -125,9 +125,10 @@ pub(super) fn xclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 }
 
 impl Claim<'_> {
-    /// Parses what `XCLAIM` has behind the ids.
+    /// Parses the options of `XCLAIM`, which follow the ids.
     fn read_options(&mut self, now_ms: u64, mut words: &[&[u8]]) -> Result<(), ErrorReply> {
-        // A time that makes no sense is the present one: clients may calculate it by their own clocks.
+        // Replace an invalid or future time with the current one, because clients may compute it from their
+        // own clocks.
         let past = |time: Option<i64>| {
             time.and_then(|time| u64::try_from(time).ok()).filter(|time| *time <= now_ms).unwrap_or(now_ms)
         };
@@ -161,7 +162,8 @@ impl Claim<'_> {
     }
 }
 
-/// Parses what `XAUTOCLAIM` has behind the start: how many entries it claims, and whether it returns only their ids.
+/// Parses the options of `XAUTOCLAIM`, which follow the start id. Returns the number of entries to claim, and
+/// whether only their ids are returned.
 fn auto_options(mut words: &[&[u8]]) -> Result<(usize, bool), ErrorReply> {
     let (mut count, mut only_ids) = (COUNT, false);
     while let Some((option, behind)) = words.split_first() {
@@ -204,7 +206,7 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
             }
         }
     }
-    // Where the next call goes on; 0-0 at the end.
+    // Find the cursor for the next call, which is 0-0 at the end.
     let rest = match next {
         Some(next) => claim.stream.all_pending(context, (&claim.group, None), (next, StreamId::MAX), 1)?,
         None => Vec::new(),

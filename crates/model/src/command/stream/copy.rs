@@ -6,11 +6,11 @@ use crate::context::Context;
 use crate::error::Stop;
 use std::ops::ControlFlow;
 
-/// Gives `to` a copy of the stream under `from`, if there is one.
+/// Copies the stream under `from` to `to`, if it exists.
 pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u8]) -> Result<(), Stop> {
     let Some(stream) = Stream::open(context, from)? else { return Ok(()) };
     let mut copy = Stream::create_like(context, to, &stream)?;
-    // Below the first entry, and without entries, there is only garbage.
+    // Anything stored below the first entry, or in a stream without entries, is garbage.
     let entries = stream.all(ENTRIES).from(&stream.state.first_id.to_bytes());
     let entries = (stream.state.length > 0).then_some((ENTRIES, entries));
     for (space, range) in SPACES.map(|space| (space, stream.all(space))).into_iter().chain(entries) {

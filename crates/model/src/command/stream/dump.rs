@@ -1,4 +1,4 @@
-//! Streams as `DUMP` takes them apart and `RESTORE` puts them together.
+//! Conversion of streams to and from the form that `DUMP` and `RESTORE` serialize.
 
 use super::entries::{Stream, Wanted};
 use super::group::{Consumer, Group, Pending};
@@ -9,7 +9,7 @@ use crate::error::Stop;
 use crate::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream};
 use std::ops::ControlFlow;
 
-/// All that the stream under a key holds; `None`: there is none.
+/// Returns the complete contents of the stream under `key`, or `None` if it does not exist.
 pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Option<DumpedStream>, Stop> {
     let Some(stream) = Stream::open(context, key)? else { return Ok(None) };
     let (mut entries, mut room) = (Vec::new(), context.room());
@@ -44,7 +44,7 @@ fn dumped_group<'r>(
     let all = stream.all_pending(context, (group, None), (StreamId::ZERO, StreamId::MAX), usize::MAX)?;
     let mut pending = Vec::with_capacity(all.len());
     for (id, Pending { consumer, delivered_at, deliveries }) in all {
-        // They are in the order of their names.
+        // The consumers are sorted by name.
         let consumer = consumers.binary_search_by(|each| each.name.cmp(&consumer));
         let consumer = consumer.map_err(|_| stream.damaged())?;
         pending.push(DumpedPending { id: id.number(), consumer, delivered_at, deliveries });
@@ -63,7 +63,7 @@ fn dumped_group<'r>(
     })
 }
 
-/// Gives a key this stream.
+/// Creates a stream under `key` from dumped contents.
 pub(crate) fn restore<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],

@@ -1,4 +1,4 @@
-//! A stream under evaluation: its state and its elements, with what the command has changed already.
+//! Access to a stream during evaluation: its state and elements, including the command's own changes.
 //!
 //! ```text
 //! space  rest of the key              value
@@ -27,10 +27,11 @@ use std::ops::ControlFlow;
 
 pub(super) const ENTRIES: Space = Space(b'S');
 
-/// From this number on, entries that are removed together are purged by one marker. `~` removes as many.
+/// The minimum number of entries that are removed with one purge marker. It equals the number that `~` trims
+/// at once.
 const PURGED_MIN: u64 = REMOVED_AT_ONCE;
 
-/// Which entries are wanted, in the order of their ids or backwards.
+/// A selection of entries, in ascending or descending id order.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wanted {
     pub(super) first: StreamId,
@@ -40,7 +41,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// All from this id on.
+    /// Selects all entries from this id on.
     pub(super) fn from(first: StreamId) -> Wanted {
         Wanted { first, last: StreamId::MAX, is_backward: false, limit: usize::MAX }
     }
@@ -110,7 +111,7 @@ impl<'r> Stream<'r> {
         ElementRange::all(self.key, self.incarnation, space)
     }
 
-    /// An element as this command leaves it.
+    /// Returns an element, including this command's changes.
     pub(super) fn element(
         &self,
         context: &Context<'_, 'r>,
@@ -124,7 +125,8 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Visits elements as this command leaves them. `each` gets the rest of an element's key, and its value.
+    /// Visits elements, including this command's changes. `each` receives the suffix of each element's key,
+    /// and its value.
     pub(super) fn visit(
         &self,
         context: &Context<'_, 'r>,
@@ -163,7 +165,7 @@ impl<'r> Stream<'r> {
         self.is_changed = true;
     }
 
-    /// The error for an element that can't be read.
+    /// Returns the error for an element that cannot be read.
     pub(super) fn damaged(&self) -> Stop {
         damaged(self.key, "is damaged")
     }
@@ -176,7 +178,7 @@ impl<'r> Stream<'r> {
         self.element(context, ENTRIES, &[&id.to_bytes()])
     }
 
-    /// Where entries are; `None`: there are none.
+    /// Returns the key range of the selected entries, or `None` if there can be none.
     fn range(&self, wanted: Wanted) -> Option<ElementRange<'r>> {
         let first = wanted.first.max(self.state.first_id);
         if self.state.length == 0 || first > wanted.last {
@@ -187,7 +189,7 @@ impl<'r> Stream<'r> {
         Some(if wanted.is_backward { range.backward() } else { range })
     }
 
-    /// Entries as a long reply has them; `None`: there are none.
+    /// Returns the selected entries as a paged reply, or `None` if there are none.
     pub(super) fn tell(&self, context: &Context<'_, 'r>, wanted: Wanted) -> Result<Option<LongReply>, Stop> {
         let Some(range) = self.range(wanted) else { return Ok(None) };
         let is_whole = wanted.first <= self.state.first_id && wanted.last >= self.state.last_id;
@@ -227,7 +229,7 @@ impl<'r> Stream<'r> {
         Ok(self.ids(context, last)?.first().copied().unwrap_or(StreamId::ZERO))
     }
 
-    /// Entries as replies have them.
+    /// Returns the selected entries in reply format.
     pub(super) fn replies(
         &self,
         context: &Context<'_, 'r>,
@@ -242,7 +244,7 @@ impl<'r> Stream<'r> {
         Ok(replies)
     }
 
-    /// An entry as replies have it: its id, then fields and values.
+    /// Formats an entry for a reply: its id, then its fields and values.
     pub(super) fn reply(&self, room: &mut Room, id: StreamId, fields: &Bytes) -> Result<Reply, Stop> {
         room.take(fields.len())?;
         let words = words(fields).ok_or_else(|| self.damaged())?;
@@ -264,7 +266,8 @@ impl<'r> Stream<'r> {
         state.entries_added = state.entries_added.saturating_add(1);
     }
 
-    /// Deletes an entry if there is one with this id. [`find_first`](Stream::find_first) is to follow.
+    /// Deletes the entry with this id, if it exists. The caller must call [`find_first`](Stream::find_first)
+    /// afterwards.
     pub(super) fn delete(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<bool, Stop> {
         if self.entry(context, id)?.is_none() {
             return Ok(false);
@@ -283,7 +286,7 @@ impl<'r> Stream<'r> {
         Ok(())
     }
 
-    /// Removes the first `count` entries, of which there are at least as many.
+    /// Removes the first `count` entries. The stream must have at least that many.
     pub(super) fn remove_first(&mut self, context: &mut Context<'_, 'r>, count: u64) -> Result<(), Stop> {
         let left = self.state.length.saturating_sub(count);
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
@@ -291,7 +294,7 @@ impl<'r> Stream<'r> {
         let first = if left == 0 && count >= PURGED_MIN {
             None
         } else if left < count && count >= PURGED_MIN {
-            // From the end there are fewer to pass.
+            // Scanning from the end reads fewer entries.
             let kept = Wanted { is_backward: true, ..all.limit(number(left)) };
             self.ids(context, kept)?.last().copied()
         } else {
@@ -313,7 +316,8 @@ impl<'r> Stream<'r> {
         Ok(())
     }
 
-    /// Deletes what purged entries have left behind `id`, in a stream without entries: the next ones may have lower ids than these.
+    /// Deletes the remains of purged entries after `id` in a stream without entries. This is needed because
+    /// future entries may have lower ids than these.
     pub(super) fn clean_behind(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<(), Stop> {
         let mut left = Vec::new();
         self.visit(context, &self.all(ENTRIES).after(&id.to_bytes()), |rest, _| {
@@ -334,7 +338,7 @@ fn words(fields: &Bytes) -> Option<Vec<Reply>> {
     Some(words)
 }
 
-/// An entry as replies have it.
+/// Formats an entry for a reply.
 fn told(id: StreamId, words: Vec<Reply>) -> Reply {
     Reply::Array(vec![id.reply(), Reply::Array(words)])
 }

@@ -1,4 +1,5 @@
-//! Consumer groups: their state, their consumers, and the entries that these have got and not acknowledged yet.
+//! Consumer groups: their state, their consumers, and the entries that were delivered but not yet
+//! acknowledged.
 
 use super::entries::Stream;
 use super::id::{ID_BYTES, StreamId};
@@ -17,17 +18,19 @@ const CONSUMERS: Space = Space(b'C');
 const PENDING: Space = Space::PENDING;
 const PENDING_BY_CONSUMER: Space = Space::PENDING_BY_CONSUMER;
 
-/// All that belongs to groups.
+/// The spaces that hold the data of groups.
 pub(super) const SPACES: [Space; 4] = [GROUPS, CONSUMERS, PENDING, PENDING_BY_CONSUMER];
 
-/// Longest name that a key contains whole. Of longer ones it has this many bytes, and a digest.
+/// The maximum length of a name that is stored in full in a key. For a longer name, the key has this many
+/// bytes and a digest.
 const NAME_BYTES_MAX: usize = 256;
 const DIGEST_BYTES: usize = 16;
 
-/// A consumer that reads again and again without getting anything is noted this often: each note is a write.
+/// The interval at which the seen time is updated for a consumer that polls without receiving entries. Each
+/// update is a write.
 const SEEN_EVERY_MS: u64 = 10_000;
 
-/// The name of a group or consumer as keys have it, preceded by its length.
+/// Encodes the name of a group or consumer for a key, prefixed with its length.
 fn in_key(name: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 + name.len().min(NAME_BYTES_MAX + DIGEST_BYTES));
     let mut put = |parts: [&[u8]; 2]| {
@@ -49,7 +52,7 @@ fn in_key(name: &[u8]) -> Vec<u8> {
 #[derive(Debug, Clone)]
 pub(super) struct Group {
     pub(super) name: Vec<u8>,
-    /// The last entry that a consumer has got as a new one.
+    /// The id of the last entry that was delivered as new to any consumer.
     pub(super) last_id: StreamId,
     /// How many entries were added up to `last_id`, if that is known.
     pub(super) entries_read: Option<u64>,
@@ -59,9 +62,9 @@ pub(super) struct Group {
     /// No entry above this id has ever been pending, so none has to be looked up.
     pending_max: StreamId,
     key: Vec<u8>,
-    /// As it is stored.
+    /// The value as currently stored, to detect changes.
     stored: Bytes,
-    /// What this command changes about consumers.
+    /// This command's changes to consumers, by name.
     changes: BTreeMap<Vec<u8>, ConsumerChange>,
 }
 
@@ -77,9 +80,9 @@ struct ConsumerChange {
 #[derive(Debug, Clone)]
 pub(super) struct Consumer {
     pub(super) name: Vec<u8>,
-    /// When it last tried to get entries, Unix ms.
+    /// When the consumer last tried to read entries, in Unix milliseconds.
     pub(super) seen_at: u64,
-    /// When it last got any.
+    /// When the consumer last received entries.
     pub(super) active_at: Option<u64>,
     pub(super) pending: u64,
 }
@@ -136,12 +139,13 @@ impl Group {
         self.changes.entry(consumer.to_vec()).or_default()
     }
 
-    /// A consumer tries to get entries, and so is created if it is missing.
+    /// Records that a consumer has tried to read entries. A missing consumer is created.
     pub(super) fn see(&mut self, consumer: &[u8]) {
         self.change(consumer).is_seen = true;
     }
 
-    /// A consumer gets entries. `are_own`: they become its own by that.
+    /// Records that a consumer has received entries. `are_own` is set if they became its pending entries as a
+    /// result.
     pub(super) fn activate(&mut self, consumer: &[u8], are_own: bool) {
         let change = self.change(consumer);
         (change.is_served, change.is_active) = (true, change.is_active || are_own);
@@ -193,7 +197,7 @@ impl Pending {
     }
 }
 
-/// The group that a command needs is missing.
+/// Returns the error for a missing stream or group.
 pub(super) fn no_group(key: &[u8], group: &[u8], hint: &str) -> ErrorReply {
     let [key, group] = [key, group].map(String::from_utf8_lossy);
     ErrorReply::new(format!("NOGROUP No such key '{key}' or consumer group '{group}'{hint}"))
@@ -219,7 +223,7 @@ impl<'r> Stream<'r> {
         Ok(groups)
     }
 
-    /// Writes a group and what has changed about its consumers. Returns how many of these are new.
+    /// Writes a group and the changes to its consumers. Returns the number of new consumers.
     pub(super) fn save_group(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -256,7 +260,8 @@ impl<'r> Stream<'r> {
         Ok(group.consumers - before)
     }
 
-    /// Writes a group that the stream has not had, with its consumers and their pending entries, the highest id last.
+    /// Writes a new group with its consumers and pending entries. The last of `pending` must have the highest
+    /// id.
     pub(super) fn add_group(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -289,7 +294,7 @@ impl<'r> Stream<'r> {
 
     /// The consumers of a group, in the order of their names.
     pub(super) fn consumers(&self, context: &Context<'_, 'r>, group: &Group) -> Result<Vec<Consumer>, Stop> {
-        // A name is preceded by its length, which is far below this.
+        // Names are prefixed with their length, whose first byte is far below `u8::MAX`.
         let end = [&group.key[..], &[u8::MAX]].concat();
         let range = self.all(CONSUMERS).from(&group.key).before(&end);
         let mut consumers = Vec::new();
@@ -314,7 +319,7 @@ impl<'r> Stream<'r> {
         value.map(|value| Pending::read(&value).ok_or_else(|| self.damaged())).transpose()
     }
 
-    /// The pending entries of a group, or of one of its consumers, from `first` to `last`: at most `limit`.
+    /// Returns up to `limit` pending entries from `first` to `last`, of the whole group or of one consumer.
     pub(super) fn all_pending(
         &self,
         context: &Context<'_, 'r>,
@@ -363,7 +368,7 @@ impl<'r> Stream<'r> {
         Ok(last)
     }
 
-    /// Makes an entry pending, or changes one that is. `former`: what it was.
+    /// Makes an entry pending, or updates a pending entry. `former` is its previous state.
     pub(super) fn assign(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -391,7 +396,7 @@ impl<'r> Stream<'r> {
         self.remove(context, PENDING_BY_CONSUMER, &key);
     }
 
-    /// An entry is not pending any more.
+    /// Removes an entry from the pending entries.
     pub(super) fn release(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -404,7 +409,7 @@ impl<'r> Stream<'r> {
         self.remove(context, PENDING, &[&group.key, &id.to_bytes()]);
     }
 
-    /// Deletes a consumer with its pending entries. Returns how many these were.
+    /// Deletes a consumer and its pending entries. Returns the number of those entries.
     pub(super) fn delete_consumer(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -422,7 +427,7 @@ impl<'r> Stream<'r> {
         Ok(pending.len() as u64)
     }
 
-    /// Deletes a group with all that belongs to it.
+    /// Deletes a group with its consumers and pending entries.
     pub(super) fn delete_group(
         &mut self,
         context: &mut Context<'_, 'r>,

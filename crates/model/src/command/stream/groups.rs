@@ -9,7 +9,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use crate::reply::Reply;
 
-/// The error for words that a subcommand does not take.
+/// Returns the error for invalid arguments of a subcommand.
 pub(super) fn wrong_words(container: &str, args: Args<'_>) -> ErrorReply {
     let word = args.at(1);
     let word = String::from_utf8_lossy(word.get(..128).unwrap_or(word));
@@ -18,7 +18,7 @@ pub(super) fn wrong_words(container: &str, args: Args<'_>) -> ErrorReply {
     ))
 }
 
-/// The error for a group that a subcommand of `XGROUP` or `XINFO` needs.
+/// Returns the error for a missing group in a subcommand of `XGROUP` or `XINFO`.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> ErrorReply {
     let [key, group] = [key, group].map(String::from_utf8_lossy);
     ErrorReply::new(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
@@ -75,7 +75,7 @@ pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if found.is_none() && !options.makes_stream {
         return Err(no_stream());
     }
-    // Each option at most once, as Redis counts words.
+    // Redis limits the number of words, so that options cannot be repeated.
     if args.len() > 8 {
         return Err(wrong_words("XGROUP", args).into());
     }

@@ -5,9 +5,9 @@ use crate::number::parse_u64;
 use crate::reply::Reply;
 use std::fmt;
 
-/// Bytes of an id in keys and values.
+/// The size of an encoded id in bytes.
 pub(super) const ID_BYTES: usize = 16;
-/// Bytes of the longest text that is read as an id.
+/// The maximum length of an id in text form.
 const TEXT_BYTES_MAX: usize = 127;
 
 /// The id of an entry: the milliseconds are the upper half, the sequence number the lower one.
@@ -15,16 +15,16 @@ const TEXT_BYTES_MAX: usize = 127;
 pub(super) struct StreamId(u128);
 
 impl StreamId {
-    /// No entry has it: every id is greater.
+    /// The id 0-0, which is lower than that of any entry.
     pub(super) const ZERO: StreamId = StreamId(0);
-    /// The last id that there can be.
+    /// The highest possible id.
     pub(super) const MAX: StreamId = StreamId(u128::MAX);
 
     pub(super) const fn new(ms: u64, sequence: u64) -> StreamId {
         StreamId((ms as u128) << 64 | sequence as u128)
     }
 
-    /// The same id in a payload of `DUMP`.
+    /// Converts an id from its representation in a `DUMP` payload.
     pub(super) const fn from_number(number: u128) -> StreamId {
         StreamId(number)
     }
@@ -41,28 +41,28 @@ impl StreamId {
         u64::try_from(self.0 & u128::from(u64::MAX)).unwrap_or(u64::MAX)
     }
 
-    /// The id right behind this one.
+    /// Returns the next higher id.
     pub(super) fn next(self) -> Option<StreamId> {
         self.0.checked_add(1).map(StreamId)
     }
 
-    /// The id right before this one.
+    /// Returns the next lower id.
     pub(super) fn previous(self) -> Option<StreamId> {
         self.0.checked_sub(1).map(StreamId)
     }
 
-    /// As in keys, which so are in the order of the ids.
+    /// Encodes the id in big-endian order, so that keys sort by id.
     pub(super) fn to_bytes(self) -> [u8; ID_BYTES] {
         self.0.to_be_bytes()
     }
 
-    /// The id at the start of `bytes`, and what is behind it.
+    /// Decodes the id at the start of `bytes` and returns it with the remaining bytes.
     pub(super) fn read(bytes: &[u8]) -> Option<(StreamId, &[u8])> {
         let (id, rest) = bytes.split_first_chunk()?;
         Some((StreamId(u128::from_be_bytes(*id)), rest))
     }
 
-    /// Parses `ms` or `ms-sequence`. `sequence`: what it is if it is missing.
+    /// Parses `ms` or `ms-sequence`. `sequence` is the default for a missing sequence number.
     pub(super) fn parse(text: &[u8], sequence: u64) -> Result<StreamId, ErrorReply> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(invalid());
@@ -75,7 +75,7 @@ impl StreamId {
         }
     }
 
-    /// Parses one that may also be `-` or `+`, the least and the greatest.
+    /// Parses an id, or `-` or `+` for the lowest or highest id.
     pub(super) fn parse_bound(text: &[u8], sequence: u64) -> Result<StreamId, ErrorReply> {
         match text {
             b"-" => Ok(StreamId::ZERO),
@@ -84,7 +84,7 @@ impl StreamId {
         }
     }
 
-    /// Parses the start of a range, `(` before an id that is not part of it.
+    /// Parses the start of a range. The prefix `(` makes it exclusive.
     pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, ErrorReply> {
         match text {
             [b'(', id @ ..] if !id.is_empty() => StreamId::parse(id, 0)?
@@ -94,7 +94,7 @@ impl StreamId {
         }
     }
 
-    /// Parses the end of a range, `(` before an id that is not part of it.
+    /// Parses the end of a range. The prefix `(` makes it exclusive.
     pub(super) fn parse_end(text: &[u8]) -> Result<StreamId, ErrorReply> {
         match text {
             [b'(', id @ ..] if !id.is_empty() => StreamId::parse(id, u64::MAX)?
@@ -119,7 +119,7 @@ fn invalid() -> ErrorReply {
     ErrorReply::new("ERR Invalid stream ID specified as stream command argument")
 }
 
-/// A number as ids have it: Redis also takes a plus, and zeros or spaces before it.
+/// Parses one half of an id. Like Redis, accepts a plus sign and leading zeros or whitespace.
 fn unsigned(text: &[u8]) -> Option<u64> {
     parse_u64(text).or_else(|| {
         let text = text.trim_ascii_start();
@@ -130,14 +130,14 @@ fn unsigned(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// The id that `XADD` names.
+/// The id argument of `XADD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewId {
-    /// `*`: by the time.
+    /// `*`: generated from the current time.
     Now,
-    /// `ms-*`: the next one of this millisecond.
+    /// `ms-*`: the next sequence number in this millisecond.
     At(u64),
-    /// This one.
+    /// An explicit id.
     Given(StreamId),
 }
 
@@ -152,7 +152,7 @@ impl NewId {
         }
     }
 
-    /// The id of an entry that is added behind `last`; `None`: it would not be behind it.
+    /// Returns the id for an entry appended after `last`, or `None` if it would not be greater than `last`.
     pub(super) fn after(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let id = match self {
             NewId::Now if now_ms > last.ms() => StreamId::new(now_ms, 0),

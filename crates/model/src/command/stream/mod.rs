@@ -75,7 +75,7 @@ const fn read(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     spec(name, arity, run).category(Categories::STREAM.with(Categories::BLOCKING)).costs(PER_RETURNED)
 }
 
-/// The keys behind `STREAMS`, which is word `from` or a later one.
+/// Describes the keys after `STREAMS`, which is word `from` or a later one.
 const fn streams(from: usize) -> KeySpec {
     KeySpec { access: RO_ACCESS, place: KeyPlace::HalfBehind { word: "STREAMS", from } }
 }

@@ -11,7 +11,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use crate::reply::Reply;
 
-/// So many pending entries are read at once where some may not fit.
+/// The number of pending entries read per batch when some of them may be filtered out.
 pub(super) const READ_TOGETHER: usize = 256;
 
 pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -31,7 +31,7 @@ pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(Reply::Integer(acknowledged))
 }
 
-/// Which pending entries `XPENDING` lists.
+/// The filters of `XPENDING`.
 struct Listed<'r> {
     range: (StreamId, StreamId),
     count: usize,
@@ -42,7 +42,7 @@ struct Listed<'r> {
 impl<'r> Listed<'r> {
     /// Parses `[IDLE ms] start end count [consumer]`.
     fn parse(words: &'r [&'r [u8]]) -> Result<Listed<'r>, ErrorReply> {
-        // The word for the number of milliseconds is read first.
+        // The idle time is parsed before the other arguments.
         let (idle_ms_min, words) = match words {
             [idle, ms, behind @ ..] if idle.eq_ignore_ascii_case(b"IDLE") => (integer(ms)?, behind),
             _ => (0, words),

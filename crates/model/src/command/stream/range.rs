@@ -1,4 +1,4 @@
-//! Streams: what they contain.
+//! Streams: `XLEN`, `XRANGE` and `XREVRANGE`.
 
 use super::entries::{Stream, Wanted};
 use super::id::StreamId;
@@ -22,7 +22,7 @@ pub(super) fn xrevrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
     range(context, args, (args.at(3), args.at(2)), true)
 }
 
-/// A number of entries; negative ones count as 0.
+/// Parses a number of entries. Negative values count as 0.
 pub(super) fn count(word: &[u8]) -> Result<usize, ErrorReply> {
     Ok(usize::try_from(integer(word)?).unwrap_or(0))
 }
@@ -43,7 +43,7 @@ fn tell<'r>(context: &Context<'_, 'r>, args: Args<'r>, wanted: Wanted) -> Result
     stream.tell(context, wanted)
 }
 
-/// The entries that the words of a command ask for.
+/// Parses the bounds and `COUNT` of a range command.
 fn wanted(args: Args<'_>, (start, end): (&[u8], &[u8]), is_backward: bool) -> Result<Wanted, ErrorReply> {
     let (first, last) = (StreamId::parse_start(start)?, StreamId::parse_end(end)?);
     let (mut limit, mut words) = (usize::MAX, args.from(4));

@@ -1,4 +1,4 @@
-//! Streams: `XREAD` and `XREADGROUP`. Evaluated, they never wait: see [`BlockingCall`](crate::BlockingCall).
+//! Streams: `XREAD` and `XREADGROUP`. Evaluation never blocks: see [`BlockingCall`](crate::BlockingCall).
 
 use super::entries::{Stream, Wanted};
 use super::group::{Group, Pending, no_group};
@@ -33,7 +33,7 @@ pub(super) fn xread<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     Ok(if replies.is_empty() { Reply::NilArray } else { Reply::ByKey(replies) })
 }
 
-/// The id behind which `XREAD` reads a stream.
+/// Returns the id after which `XREAD` reads a stream.
 fn last_seen<'r>(
     context: &Context<'_, 'r>,
     stream: Option<&Stream<'r>>,
@@ -41,7 +41,7 @@ fn last_seen<'r>(
 ) -> Result<StreamId, Stop> {
     match (id, stream) {
         (b"$", stream) => Ok(stream.map_or(StreamId::ZERO, |stream| stream.state.last_id)),
-        // The last entry itself.
+        // `+` returns the last entry itself, so start just before it.
         (b"+", Some(stream)) => Ok(stream.top_id(context)?.previous().unwrap_or(StreamId::ZERO)),
         (b"+", None) => Ok(StreamId::ZERO),
         (b">", _) => {
@@ -52,12 +52,12 @@ fn last_seen<'r>(
     }
 }
 
-/// What `XREADGROUP` reads of a stream.
+/// The entries of a stream that `XREADGROUP` reads.
 #[derive(Debug, Clone, Copy)]
 enum Part {
-    /// What no consumer of the group has got.
+    /// Entries not yet delivered to any consumer of the group.
     New,
-    /// What the consumer has got and not acknowledged, behind this id.
+    /// The consumer's own pending entries after this id.
     History(StreamId),
 }
 
@@ -110,7 +110,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         replies.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
     }
     if replies.is_empty() && call.block.is_some() {
-        // A client that waits tries this again and again: that must not be a write each time.
+        // A blocked client retries this repeatedly, so it must not write each time.
         return Ok(Reply::NilArray);
     }
     for (key, Opened { mut stream, group }) in opened {
@@ -122,7 +122,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     Ok(if replies.is_empty() { Reply::NilArray } else { Reply::ByKey(replies) })
 }
 
-/// Gives new entries to a consumer; `None`: there are none.
+/// Delivers new entries to a consumer. Returns `None` if there are none.
 fn new_entries<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut Room,
@@ -143,7 +143,7 @@ fn new_entries<'r>(
         group.entries_read = stream.state.read_up_to(group.entries_read, *id);
         group.last_id = *id;
         if !call.no_ack {
-            // After `XGROUP SETID` it may be pending already.
+            // After `XGROUP SETID`, the entry may already be pending.
             let former = stream.pending(context, group, *id)?;
             stream.assign(context, group, (*id, former.as_ref()), &now);
         }
@@ -155,7 +155,7 @@ fn new_entries<'r>(
     Ok(Some(replies))
 }
 
-/// Gives a consumer its own pending entries again.
+/// Redelivers a consumer's own pending entries.
 fn history<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut Room,

@@ -1,4 +1,4 @@
-//! The words of `XREAD` and `XREADGROUP`.
+//! Argument parsing for `XREAD` and `XREADGROUP`.
 
 use super::range::count;
 use crate::args::Args;
@@ -9,20 +9,20 @@ use std::time::Duration;
 /// A parsed `XREAD` or `XREADGROUP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadCall<'r> {
-    /// The group and the consumer that it reads for.
+    /// The group and consumer, for `XREADGROUP`.
     pub(crate) reader: Option<[&'r [u8]; 2]>,
-    /// How long it waits for entries, if it does; `Some(None)`: without limit.
+    /// The timeout of `BLOCK`, if given. `Some(None)` waits indefinitely.
     pub(crate) block: Option<Option<Duration>>,
-    /// At most so many entries of each stream.
+    /// The maximum number of entries per stream.
     pub(super) limit: usize,
-    /// Whether entries don't become pending.
+    /// Whether delivered entries skip the pending list (`NOACK`).
     pub(super) no_ack: bool,
     pub(crate) keys: &'r [&'r [u8]],
-    /// For each key, the id after which it reads.
+    /// For each key, the id after which to read.
     pub(crate) ids: &'r [&'r [u8]],
 }
 
-/// Parses the number of milliseconds behind `BLOCK`.
+/// Parses the number of milliseconds after `BLOCK`.
 fn block(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {
     let ms =
         parse_i64(word).ok_or_else(|| ErrorReply::new("ERR timeout is not an integer or out of range"))?;
@@ -37,7 +37,7 @@ fn only_group(option: &str) -> ErrorReply {
 }
 
 impl<'r> ReadCall<'r> {
-    /// Parses all words. `is_group`: whether they are those of `XREADGROUP`.
+    /// Parses the whole command. `is_group` is set for `XREADGROUP`.
     pub(crate) fn parse(args: Args<'r>, is_group: bool) -> Result<ReadCall<'r>, ErrorReply> {
         let mut call =
             ReadCall { reader: None, block: None, limit: usize::MAX, no_ack: false, keys: &[], ids: &[] };
@@ -74,7 +74,8 @@ impl<'r> ReadCall<'r> {
         Ok(call)
     }
 
-    /// Whether it waits if there is nothing to read: it may wait, and does not ask for pending entries.
+    /// Returns whether the command blocks if there is nothing to read: it has `BLOCK` and does not ask for
+    /// pending entries.
     pub(crate) fn may_wait(&self) -> bool {
         self.block.is_some() && (self.reader.is_none() || self.ids.iter().all(|id| *id == b">"))
     }

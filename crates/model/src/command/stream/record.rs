@@ -1,4 +1,4 @@
-//! How the parts of a stream's elements are put together.
+//! The encoding of the values within a stream's elements.
 //!
 //! ```text
 //! id      16 bytes
@@ -18,12 +18,13 @@ pub(super) fn put_words(to: &mut Vec<u8>, words: &[u8]) {
     to.extend_from_slice(words);
 }
 
-/// Adds a number that may be unknown.
+/// Appends an optional number.
 pub(super) fn put_maybe(to: &mut Vec<u8>, number: Option<u64>) {
     put_varint(to, number.map_or(0, |number| number.saturating_add(1)));
 }
 
-/// Takes parts off the front; `None` where there is none.
+/// Decodes values from the front of a slice. Each method returns `None` if the bytes are insufficient or
+/// invalid.
 pub(super) struct Reader<'v>(&'v [u8]);
 
 impl<'v> Reader<'v> {

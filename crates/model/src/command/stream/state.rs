@@ -1,4 +1,4 @@
-//! What the metadata entry of a stream says.
+//! The state of a stream, as stored in its metadata entry.
 //!
 //! ```text
 //! state = last id 16 · first id 16 · highest deleted id 16 · entries added, varint · groups, varint
@@ -13,9 +13,9 @@ use crate::element::put_varint;
 pub(super) struct State {
     /// Number of entries.
     pub(super) length: u64,
-    /// The last id that was given: the next one is greater, even if that entry was deleted.
+    /// The last assigned id. The next id is greater, even if that entry has been deleted.
     pub(super) last_id: StreamId,
-    /// The id of the first entry; 0-0 if there is none. What is stored below it is garbage.
+    /// The id of the first entry, or 0-0 if there is none. Anything stored below it is garbage.
     pub(super) first_id: StreamId,
     /// The highest id that `XDEL` has deleted.
     pub(super) max_deleted_id: StreamId,
@@ -46,14 +46,15 @@ impl State {
         bytes
     }
 
-    /// Whether `XDEL` may have deleted an entry from `start` on, so that ids don't tell how many there were.
+    /// Returns whether `XDEL` may have deleted an entry at or after `start`, so that entries cannot be
+    /// counted from ids.
     fn has_gap_from(&self, start: StreamId) -> bool {
         self.length > 0
             && self.max_deleted_id > StreamId::ZERO
             && self.max_deleted_id >= self.first_id.max(start)
     }
 
-    /// How many entries were ever added up to this id, if that can be told.
+    /// Returns the number of entries ever added up to and including `id`, if it can be determined.
     pub(super) fn added_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -69,7 +70,8 @@ impl State {
         Some(before.saturating_add(u64::from(id == self.first_id)))
     }
 
-    /// How many entries a group had when it has read the one with this id, too.
+    /// Returns a group's count of read entries after it reads the entry `id`, given its previous count
+    /// `read`.
     pub(super) fn read_up_to(&self, read: Option<u64>, id: StreamId) -> Option<u64> {
         match read {
             Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
@@ -78,14 +80,15 @@ impl State {
         }
     }
 
-    /// How many entries a group has not got yet, if that can be told. `last_id`: the last one that it got, `read`: how many it got.
+    /// Returns the number of entries not yet delivered to a group, if it can be determined. `last_id` is the
+    /// last delivered id, and `read` is the group's count of read entries.
     pub(super) fn lag(&self, last_id: StreamId, read: Option<u64>) -> Option<i64> {
         let read = match read {
             _ if self.entries_added == 0 => return Some(0),
             Some(read) if !self.has_gap_from(last_id) => read,
             _ => self.added_up_to(last_id)?,
         };
-        // `XGROUP` takes any number of read entries.
+        // `XGROUP` accepts any count of read entries, so the result may be negative.
         Some(self.entries_added.cast_signed().wrapping_sub(read.cast_signed()))
     }
 }
@@ -98,7 +101,7 @@ mod tests {
         StreamId::new(ms, 0)
     }
 
-    /// Entries 3, 4, 5 and 6 of 6 that were added.
+    /// Returns a stream that has only entries 3 to 6 of the 6 that were added.
     fn trimmed() -> State {
         State { length: 4, last_id: id(6), first_id: id(3), entries_added: 6, ..State::default() }
     }
@@ -138,7 +141,7 @@ mod tests {
         assert_eq!(state.lag(id(4), Some(4)), Some(2));
         assert_eq!(state.lag(id(4), None), None);
         assert_eq!(state.lag(id(0), None), Some(4));
-        // An entry ahead was deleted: the count does not tell how many are left.
+        // An undelivered entry was deleted, so the lag cannot be derived from the count.
         let gap = State { max_deleted_id: id(5), length: 3, ..state };
         assert_eq!([gap.lag(id(4), Some(4)), gap.lag(id(6), Some(6))], [None, Some(0)]);
         assert_eq!(State::default().lag(id(9), None), Some(0));

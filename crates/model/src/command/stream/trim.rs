@@ -10,19 +10,20 @@ use std::ops::ControlFlow;
 /// Redis keeps entries in nodes of this size.
 pub(super) const NODE_ENTRIES: u64 = 100;
 
-/// `~` removes so many entries at once. Redis removes whole nodes, which have a few entries less than they may if they have reached 4 KiB: a stream
-/// should not keep more here than there.
+/// The number of entries that `~` removes at once. Redis removes whole nodes, which hold slightly fewer than
+/// their maximum number of entries once they reach 4 KiB. A stream should not retain more entries here than
+/// in Redis.
 pub(super) const REMOVED_AT_ONCE: u64 = 96;
 
 /// How many entries `~` removes at most if there is no `LIMIT`.
 const LIMIT: u64 = 100 * NODE_ENTRIES;
 
-/// Which entries are to stay.
+/// The entries to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kept {
-    /// The last ones, so many.
+    /// The last `n` entries (`MAXLEN`).
     Last(u64),
-    /// Those with this id and higher ones.
+    /// The entries with this id or a higher one (`MINID`).
     From(StreamId),
 }
 
@@ -44,7 +45,7 @@ pub(super) struct Options {
     pub(super) id: Option<NewId>,
 }
 
-/// Parses options; those of `XADD` end with the id. Returns them and what is behind them.
+/// Parses options and returns them with the remaining words. The options of `XADD` end with the id.
 pub(super) fn options<'w>(
     mut words: &'w [&'w [u8]],
     is_add: bool,
@@ -151,7 +152,7 @@ impl Trim {
         Ok(count)
     }
 
-    /// How many of the first `excess` entries go, if only whole nodes do.
+    /// Returns how many of the first `excess` entries are removed if only whole nodes may be removed.
     fn whole_nodes(self, excess: u64, length: u64) -> u64 {
         let allowed = if self.limit == 0 { excess } else { excess.min(self.limit) };
         if allowed == length { length } else { allowed - allowed % REMOVED_AT_ONCE }
@@ -173,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Regression: of 320 events of jobs, 120 were left where Redis leaves less than half as many.
+    /// Regression test: of 320 job events, 120 were retained, whereas Redis retains fewer than half as many.
     #[test]
     fn an_approximate_length_leaves_no_more_than_nodes_of_4_kib_do() {
         let trim = Trim { kept: Kept::Last(20), is_approximate: true, limit: LIMIT };
