@@ -1,10 +1,11 @@
-//! Bitmaps, bit fields and common subsequences against plain models: a row of truth values, and the textbook recursion.
+//! Tests bitmaps, bit fields and `LCS` against reference models: a vector of booleans, and the textbook
+//! recurrence.
 
 use crate::store::Store;
 use kvorum_model::Reply;
 use proptest::prelude::*;
 
-/// Bits that the steps below touch.
+/// The number of bit offsets that the generated steps use.
 const BITS: i64 = 90;
 
 #[derive(Debug, Clone)]
@@ -52,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A value as a row of truth values, the highest bit of each byte first.
+/// A value as a vector of booleans, with the most significant bit of each byte first.
 #[derive(Debug, Default)]
 struct Row(Vec<bool>);
 
@@ -66,7 +67,8 @@ impl Row {
         self.0.get(usize::try_from(at).unwrap()).copied().unwrap_or(false)
     }
 
-    /// The places of a range, as documented: both ends included, negative ones from the end, cut to what is there.
+    /// Returns the bit offsets in a range, as documented: both ends are inclusive, negative indexes count
+    /// from the end, and the range is clamped to the value.
     fn places(&self, start: i64, end: i64, by_bit: bool) -> Vec<i64> {
         let length = i64::try_from(self.0.len()).unwrap();
         let (length, width) = if by_bit { (length, 1) } else { (length / 8, 8) };
@@ -87,7 +89,7 @@ impl Row {
         }
     }
 
-    /// What `BITFIELD` with this one operation answers.
+    /// Returns the expected reply of `BITFIELD` with this single operation.
     fn run(&mut self, field: &Field) -> Reply {
         let former = self.read(field);
         let reply = |number: i128| Reply::Integer(i64::try_from(number).unwrap());
@@ -98,7 +100,7 @@ impl Row {
         let number = i128::from(number);
         let exact = match adds {
             true => former + number,
-            // A negative number without a sign is a large one.
+            // For an unsigned encoding, a negative number is reinterpreted as a large one.
             false if number < 0 && !field.is_signed => number + (1 << 64),
             false => number,
         };

@@ -1,5 +1,5 @@
-//! `tests/cases/*.txt`: commands, the replies and effects that they must have. `UPDATE_CASES=1` writes what happens now into the files: read the
-//! difference before you commit it.
+//! Runs `tests/cases/*.txt`, which list commands with their expected replies and effects. `UPDATE_CASES=1`
+//! rewrites the files with the actual results; review the diff before committing it.
 //!
 //! ```text
 //! = title        an empty store; the time is 1,000,000 ms, the next version 1
@@ -8,7 +8,8 @@
 //! > SET k "a b"  a command; words in quotes may hold \n, \r, \t, \\, \" and \xHH
 //! begin … end    the commands between are one transaction
 //! ```
-//! Below a command: its reply, then, indented, its effects. `# …` is a comment.
+//!
+//! Each command is followed by its reply and then, indented, its effects. `# …` is a comment.
 
 use crate::store::{Store, show};
 use bytes::Bytes;
@@ -43,7 +44,7 @@ fn fresh() -> Store {
     store
 }
 
-/// The file with all replies and effects as they are.
+/// Runs the commands of a case file and returns the file with the actual replies and effects.
 fn replay(text: &str) -> String {
     let mut out = String::new();
     let mut store = fresh();
@@ -100,7 +101,7 @@ fn plant(store: &mut Store, what: &str) {
     store.plant(key, Record { version: 77, value, expires_at: None, tag });
 }
 
-/// Words apart by spaces; quotes as in the module's comment.
+/// Splits a line at spaces, with quoting as described in the module comment.
 fn split(line: &str) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     let mut rest = line.bytes().peekable();

@@ -1,4 +1,4 @@
-//! Random commands on hashes and sets against a plain model of them.
+//! Tests random commands on hashes and sets against a reference model.
 
 use crate::encodings::limits;
 use crate::store::Store;
@@ -12,7 +12,7 @@ enum Value {
     Set(BTreeSet<String>),
 }
 
-/// Key → value and last millisecond.
+/// Maps each key to its value and expiry.
 type Plain = BTreeMap<u8, (Value, Option<u64>)>;
 
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ enum Combine {
 /// Keys 0 to 2 are for hashes, 3 to 5 for sets, until a `RENAME` or a `COPY`.
 fn step() -> impl Strategy<Value = Step> {
     let (hash, set, any) = (0..3u8, 3..6u8, 0..6u8);
-    // Now and then more than are compared one by one.
+    // Occasionally generate enough names to exceed the threshold for linear search.
     let names = || prop_oneof![4 => prop::collection::vec(0..12u8, 1..4), 1 => prop::collection::vec(0..60u8, 10..50)];
     let pairs =
         names().prop_map(|names| names.iter().map(|name| (*name, name.wrapping_mul(7) % 30)).collect());
@@ -99,7 +99,8 @@ fn combined(plain: &mut Plain, how: Combine, keys: &[u8]) -> Result<BTreeSet<Str
     Ok(sets[1..].iter().fold(sets[0].clone(), both))
 }
 
-/// The command of a step, and the number that it answers with; an error where a key holds the other type. `popped`: what the store has chosen.
+/// Applies a step to the model and returns the expected integer reply, or an error if a key has the wrong
+/// type. For `SPOP`, the caller removes the members that the store chose.
 fn expected(plain: &mut Plain, step: &Step, until: u64) -> Result<usize, ()> {
     Ok(match step {
         Step::SetFields(key, pairs) => {
@@ -198,7 +199,7 @@ fn text(reply: &Reply) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// What the store says that a key holds.
+/// Reads the contents of a key from the store.
 fn held(store: &mut Store, key: u8) -> Option<Value> {
     match run(store, &format!("TYPE {key}")) {
         Reply::Simple(name) if name == "hash" => {

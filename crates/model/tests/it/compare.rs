@@ -1,4 +1,5 @@
-//! Random commands, and the same ones sent to a real Redis: `scripts/compare-redis` starts one and runs the ignored test here.
+//! Compares the replies to random commands with those of a real Redis. `scripts/compare-redis` starts one and
+//! runs the ignored tests.
 
 use crate::store::{Store, show};
 use crate::words::command;
@@ -15,7 +16,7 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// The one that `scripts/compare-redis` has started, emptied.
+    /// Connects to the Redis that `scripts/compare-redis` has started, and empties it.
     pub(crate) fn connect() -> Redis {
         let address = std::env::var("REDIS").expect("REDIS=host:port, as scripts/compare-redis sets it");
         let mut redis = Redis { reader: BufReader::new(TcpStream::connect(address).unwrap()) };
@@ -51,7 +52,7 @@ impl Redis {
                 Reply::bulk(&bytes[..bytes.len() - 2])
             }
             "*" => self.list(rest.parse().unwrap()),
-            // The others are of RESP3.
+            // The remaining types are from RESP3.
             "%" => self.list(2 * rest.parse::<usize>().unwrap()),
             "," => Reply::Double(rest.parse().unwrap()),
             "_" => Reply::Nil,
@@ -63,7 +64,8 @@ impl Redis {
         Reply::Array((0..length).map(|_| self.reply()).collect())
     }
 
-    /// What it answers to a command that the model has answered already: the model chooses what `SPOP` takes, and a scan goes on until it has all.
+    /// Returns Redis' reply to a command that the model has already executed. `SPOP` removes the members that
+    /// the model chose, and scans continue until they are complete.
     fn follow(&mut self, words: &[&[u8]], ours: &Reply) -> Reply {
         let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
         match (name.as_slice(), ours) {
@@ -74,7 +76,8 @@ impl Redis {
         }
     }
 
-    /// Removes these members, if they are as many as `SPOP` would remove, and are there.
+    /// Emulates `SPOP` by removing `members`, and checks that they exist and are as many as `SPOP` would
+    /// remove.
     fn pop(&mut self, words: &[&[u8]], members: &[Reply]) -> Reply {
         let Reply::Integer(size) = self.ask(&[b"SCARD", words[1]]) else { return Reply::Nil };
         let wanted = words.get(2).map_or(1, |count| parse_u64(count).unwrap());
@@ -93,7 +96,8 @@ impl Redis {
         }
     }
 
-    /// All items, as if they had come at once: from the first on, since cursors are each side's own.
+    /// Returns all items of a scan as a single reply. It always starts at cursor 0, because the two sides
+    /// have different cursors.
     fn scan(&mut self, words: &[&[u8]]) -> Reply {
         let (mut at, mut all) = (b"0".to_vec(), Vec::new());
         loop {
@@ -118,10 +122,10 @@ impl Redis {
     }
 }
 
-/// By how much the two sides' ideas of a key's end may differ.
+/// The maximum difference between the expiry times that the two sides compute for a key.
 const EXPIRY_MARGIN_MS: u64 = 20;
 
-/// A reply whose items have no order, `width` of them together, in one that it has; of a scan, the items that it found.
+/// Sorts the items of an unordered reply, in groups of `width`. For a scan, sorts the items found.
 fn in_order(reply: &Reply, width: usize) -> Vec<String> {
     let items = match reply {
         Reply::Array(items) => match &items[..] {
@@ -136,7 +140,7 @@ fn in_order(reply: &Reply, width: usize) -> Vec<String> {
     all
 }
 
-/// How many items a reply has; of one that is no list, what it is.
+/// Describes a reply by its number of items, or by its kind if it is not an array.
 fn shape(reply: &Reply) -> String {
     match reply {
         Reply::Array(items) => format!("{} items", items.len()),
@@ -145,7 +149,7 @@ fn shape(reply: &Reply) -> String {
     }
 }
 
-/// Equal, but for the clock that goes on between the two, for chance, and for an order where there is none.
+/// Returns whether two replies are equal, allowing for elapsed time, random choices and unspecified order.
 fn agree(words: &[&[u8]], ours: &Reply, theirs: &Reply) -> bool {
     const SLACK_MS: u64 = 1_000;
     let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
@@ -171,7 +175,7 @@ fn agree(words: &[&[u8]], ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// What makes up random commands, the seed it has, and how many commands there are to be.
+/// Returns the generator of random commands, its seed, and the number of commands to run.
 pub(crate) fn runner() -> (TestRunner, u64, usize) {
     let seed: u64 = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let commands = std::env::var("COMMANDS").map_or(20_000, |text| text.parse().expect("a number"));
@@ -191,11 +195,11 @@ fn replies_are_those_of_a_real_redis() {
     for _ in 0..commands {
         let words = strategy.new_tree(&mut runner).unwrap().current();
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        // What Redis has not.
+        // Redis does not have this option.
         if words.iter().any(|word| word.eq_ignore_ascii_case(b"IFVERSION")) {
             continue;
         }
-        // A key may expire on one side a moment before the other: no command is sent about then.
+        // A key may expire slightly earlier on one side, so send no commands around that time.
         store.now_ms = redis.now_ms();
         while store.expires_near(store.now_ms, EXPIRY_MARGIN_MS) {
             store.now_ms = redis.now_ms();
@@ -237,7 +241,8 @@ fn most_random_commands_are_well_formed() {
     assert!(fine > 250, "only {fine} of 1000 random commands do anything");
 }
 
-/// A reply as RESP2 carries it: maps and pairs flat, sets as arrays; each part that is no list as `single` has it.
+/// Converts a reply to its RESP2 shape: maps and pairs are flattened, and sets become arrays. Scalars are
+/// mapped by `single`.
 fn flat(reply: &Reply, single: &dyn Fn(&Reply) -> Reply) -> Reply {
     let all = |items: &[Reply]| Reply::Array(items.iter().map(|item| flat(item, single)).collect());
     match reply {
@@ -256,7 +261,8 @@ fn flat(reply: &Reply, single: &dyn Fn(&Reply) -> Reply) -> Reply {
     }
 }
 
-/// The same with simple strings as others: they are compared by their text.
+/// Converts a reply to its RESP2 shape, with simple strings as bulk strings, so that they are compared by
+/// their text.
 pub(crate) fn as_resp2(reply: &Reply) -> Reply {
     flat(reply, &|single| match single {
         Reply::Simple(text) => Reply::bulk(text.as_bytes()),
@@ -277,7 +283,7 @@ fn field(entry: &Reply, at: usize) -> String {
     }
 }
 
-/// What a key specification says in prose, only Redis says.
+/// Removes the `notes` of a key specification, which only Redis has.
 fn without_notes(shown: String) -> String {
     match shown.split_once("\"notes\": ").or(shown.split_once("\"notes\", ")) {
         Some((before, behind)) => {
@@ -287,20 +293,21 @@ fn without_notes(shown: String) -> String {
     }
 }
 
-/// Fields of `COMMAND INFO` that are meant to differ from the 7.0 that Debian has.
+/// The fields of `COMMAND INFO` that intentionally differ from Debian's Redis 7.0.
 const DIFFERS: [(&str, usize); 10] = [
-    // All or nothing: a client must not spread it over shards.
+    // The command is atomic, so a client must not split it across shards.
     ("msetnx", 7),
-    // Each node has its own: a client is to ask all of them, and to add up what they count.
+    // These act per node: a client should send them to all nodes and sum the counts.
     ("config|resetstat", 7),
     ("config|rewrite", 7),
     ("latency|reset", 7),
-    // As Redis 7.2 documents them: also while it loads; and a command without arguments may be asked about too.
+    // As documented for Redis 7.2: the `CLUSTER` commands are allowed while loading, and `COMMAND GETKEYS`
+    // accepts a command without arguments.
     ("cluster|shards", 2),
     ("cluster|slots", 2),
     ("command|getkeys", 1),
     ("command|getkeysandflags", 1),
-    // Since Redis 7.2 with WITHSCORE.
+    // Redis 7.2 added `WITHSCORE`.
     ("zrank", 1),
     ("zrevrank", 1),
 ];

@@ -1,4 +1,5 @@
-//! `DUMP` and `RESTORE` with a real Redis, both ways: `scripts/compare-redis` starts one and runs the ignored tests here.
+//! Tests `DUMP` and `RESTORE` against a real Redis, in both directions. `scripts/compare-redis` starts one
+//! and runs the ignored tests.
 
 use crate::compare::{Redis, as_resp2, runner};
 use crate::store::{Store, show};
@@ -23,7 +24,7 @@ trait Side {
         self.ask(&[b"RESTORE", key, b"0", payload, b"REPLACE"])
     }
 
-    /// What a key holds: its type, and its parts in one order on both sides.
+    /// Returns the type and contents of a key, in an order that is the same on both sides.
     fn holds(&mut self, key: &[u8]) -> (String, Vec<String>) {
         let kind = show(&self.ask(&[b"TYPE", key]));
         let (read, width): (&[&[u8]], _) = match &kind[..] {
@@ -68,7 +69,7 @@ impl Side for Store {
     }
 }
 
-/// Texts that are encoded differently: short, long, numbers of all widths.
+/// Generates elements with different encodings: short strings, long strings, and integers of all widths.
 fn element() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         3 => any::<i64>().prop_map(|number| number.to_string().into_bytes()),
@@ -79,9 +80,9 @@ fn element() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// The command that makes a value, but for its key.
+/// Generates a command that creates a value, without its key.
 fn value() -> impl Strategy<Value = (&'static str, Vec<Vec<u8>>)> {
-    // Redis tells −0 from 0 in some encodings, and the order of members with it.
+    // In some encodings Redis distinguishes −0 from 0, which also affects the order of members.
     let score =
         || any::<f64>().prop_filter("a number", |score| !score.is_nan()).prop_map(|score| score + 0.0);
     let scored = (score(), element()).prop_map(|(score, member)| [double_text(score).into_bytes(), member]);
@@ -120,7 +121,7 @@ fn values_go_to_a_real_redis_and_back() {
     println!("{} values went both ways (seed {seed})", commands / 20);
 }
 
-/// The corpus of the fuzzer has an example of each encoding, of earlier releases, too.
+/// The fuzzer's corpus has an example of each encoding, including those of earlier releases.
 #[test]
 #[ignore = "needs a Redis: scripts/compare-redis"]
 fn payloads_are_read_as_a_real_redis_reads_them() {

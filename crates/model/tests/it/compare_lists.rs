@@ -1,4 +1,4 @@
-//! Random commands for lists, and `SORT` over all types, sent to a real Redis as well: `scripts/compare-redis`.
+//! Compares random list commands, and `SORT` on all types, with a real Redis. Run by `scripts/compare-redis`.
 
 use crate::compare::{Redis, runner};
 use crate::store::{Store, show};
@@ -8,9 +8,10 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-/// Lists, and, behind them, a string. All keys are in one slot, as `SORT … BY` needs it.
+/// The keys of lists, followed by that of a string. All are in one slot, as `SORT … BY` requires.
 const KEYS: [&str; 5] = ["{k}1", "{k}2", "{k}1", "{k}2", "{k}string"];
-/// Each has a weight, a value in a hash, and a number, which are other elements of these: what `GET` stores can be sorted again.
+/// Each element has a weight, a value in a hash, and a number. Weights and hash values are themselves
+/// elements of this list, so that what `GET` stores can be sorted again.
 const ELEMENTS: [&str; 9] = ["a", "b", "hello world", "", "1", "2", "-10", "2.5", "007"];
 const NUMBERS: [&str; 9] = ["3", " 4", "-1e3", "0x10", "5", "inf", "", "2", "1.5"];
 const INTEGERS: [&str; 14] = [
@@ -34,14 +35,14 @@ fn words(line: &[&str]) -> Vec<String> {
     line.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// Options of `LPOS`, some of them wrong.
+/// Generates options of `LPOS`, some of them invalid.
 fn position_options() -> impl Strategy<Value = Vec<String>> {
     let option = (select(&["RANK", "COUNT", "MAXLEN", "maxlen", "FIRST"][..]), select(&INTEGERS[..]));
     prop::collection::vec(option, 0..3)
         .prop_map(|options| options.iter().flat_map(|(name, value)| words(&[name, value])).collect())
 }
 
-/// Options of `SORT`, most of them right.
+/// Generates options of `SORT`, most of them valid.
 fn sort_options() -> impl Strategy<Value = Vec<String>> {
     let option = prop_oneof![
         4 => select(&["ASC", "DESC", "ALPHA", "alpha", "ALPHA"][..]).prop_map(|word| words(&[word])),
@@ -96,7 +97,7 @@ fn command() -> impl Strategy<Value = Vec<String>> {
     ]
 }
 
-/// What the commands look at but do not make.
+/// Returns the setup commands for the keys that the random commands read but do not create.
 fn surroundings() -> Vec<Vec<String>> {
     let mut all = vec![words(&["SET", "{k}string", "text"])];
     for (at, element) in ELEMENTS.iter().enumerate() {
@@ -116,7 +117,7 @@ fn borrowed(command: &[String]) -> Vec<&[u8]> {
     command.iter().map(String::as_bytes).collect()
 }
 
-/// Whether Redis leaves the order open: that of a set which stays as it is.
+/// Returns whether Redis leaves the order unspecified, as it does for a set that is not sorted.
 fn is_unordered(command: &[String]) -> bool {
     command[1] == "{k}set" && command.iter().any(|word| word == "constant")
 }
@@ -138,7 +139,7 @@ fn lists_are_those_of_a_real_redis() {
         }
         let words = borrowed(&command);
         let ours = match store.run(&words).reply {
-            // RESP2 has two kinds of nothing, which the connection does not tell apart.
+            // RESP2 has two kinds of nil, which the test's connection does not distinguish.
             Reply::NilArray => Reply::Nil,
             other => other,
         };
@@ -154,7 +155,8 @@ fn lists_are_those_of_a_real_redis() {
 
 #[test]
 fn any_words_for_lists_are_answered() {
-    // The store checks what holds for every command: the same outcome twice, no effects of an error, no key that routing missed.
+    // The store checks the invariants of every command: evaluation is deterministic, errors have no effects,
+    // and routing knows all accessed keys.
     let mut runner = TestRunner::deterministic();
     let strategy = command();
     let mut store = Store::default();

@@ -1,12 +1,12 @@
-//! Random commands on sorted sets and places on earth, and the same ones sent to a real Redis in RESP3, which shows the types of replies:
-//! `scripts/compare-redis` starts one and runs the ignored test here.
+//! Compares random sorted set and geospatial commands with a real Redis, using RESP3 so that reply types are
+//! compared too. `scripts/compare-redis` starts one and runs the ignored test.
 
 use crate::compare::{Redis, runner};
 use crate::store::{Store, show};
 use kvorum_model::{Reply, decimal_text};
 use proptest::prelude::*;
 
-/// Words that begin with `$` stand for one of a list.
+/// The values for the placeholders in `FORMS`, which begin with `$`.
 const LISTS: [(&str, &[&str]); 13] = [
     ("$key", &["z", "z", "z", "y", "y", "x", "none", "text"]),
     ("$from", &["z", "z", "y", "x", "set", "none", "text"]),
@@ -159,7 +159,7 @@ const FORMS: &[&str] = &[
     "ZRANGE g 0 -1 WITHSCORES",
 ];
 
-/// One of the forms, filled in; now and then with a word too few or too many.
+/// Fills in a random form, occasionally with a missing or extra word.
 fn command(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     for word in random.choice(FORMS).unwrap().split(' ') {
@@ -167,7 +167,8 @@ fn command(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
         let filled = list.map_or(word, |(_, all)| random.choice(*all).unwrap());
         let parts: Vec<_> = if word == "$end" { vec![filled] } else { filled.split(' ').collect() };
         for part in parts {
-            // Members in the same place would be as far away as each other, and stand in any order.
+            // Perturb the position: members at the same position would be equally distant, and their order
+            // unspecified.
             let degrees = part.parse::<f64>().ok().filter(|_| word == "$site");
             let beside = degrees.map(|degrees| (degrees + 4.0 * random.f64() - 2.0).to_string());
             words.push(beside.unwrap_or_else(|| part.to_owned()).into_bytes());
@@ -181,7 +182,7 @@ fn command(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     words
 }
 
-/// A set, which no command of these makes.
+/// Creates a plain set, which none of the random commands does.
 const SET: [&[u8]; 5] = [b"SADD", b"set", b"a", b"b", b"10"];
 
 fn store() -> Store {
@@ -190,7 +191,8 @@ fn store() -> Store {
     store
 }
 
-/// Whether a reply is what RESP3 has shown. Numbers in texts may have more digits: Redis 7.0 writes all 17.
+/// Returns whether a reply matches Redis' RESP3 reply. Numbers in strings are compared by value, because
+/// Redis 7.0 writes all 17 digits.
 fn agree(ours: &Reply, theirs: &Reply) -> bool {
     let number = |text: &[u8]| std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     match (ours, theirs) {
@@ -211,7 +213,7 @@ fn agree(ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// Differences after which a comparison ends: the later ones mostly follow from the first.
+/// The number of differences after which the comparison stops. Later ones mostly follow from the first.
 const DIFFERENCES_MAX: usize = 5;
 
 #[test]
@@ -260,7 +262,7 @@ fn most_random_commands_are_well_formed() {
 }
 
 proptest! {
-    /// The store checks what must hold of any command: see [`Store::run`].
+    /// The store checks the invariants of every command: see [`Store::run`].
     #[test]
     fn any_words_are_answered(seed: u64) {
         let (mut store, mut random) = (store(), fastrand::Rng::with_seed(seed));
@@ -270,7 +272,7 @@ proptest! {
         }
     }
 
-    /// A transaction ends as its commands would have, one by one.
+    /// A transaction has the same outcome as its commands run one by one.
     #[test]
     fn a_transaction_ends_as_its_commands_do(seed: u64) {
         let (mut together, mut apart, mut random) = (store(), store(), fastrand::Rng::with_seed(seed));

@@ -1,7 +1,7 @@
-//! Random commands for streams, sent to a real Redis as well: `scripts/compare-redis`.
+//! Compares random stream commands with a real Redis. Run by `scripts/compare-redis`.
 //!
-//! The one that Debian has is a 7.0. What 7.2 does otherwise is left out: consumers are created before they read, and an `XSETID` that only 7.2
-//! refuses is not sent.
+//! Debian ships Redis 7.0, so behaviour that changed in 7.2 is avoided: consumers are created before they
+//! read, and an `XSETID` that only 7.2 rejects is not sent.
 
 use crate::compare::{Redis, as_resp2, runner};
 use crate::store::{Store, show};
@@ -21,7 +21,7 @@ fn words(line: &[&str]) -> Vec<String> {
     line.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// One of these lines, in words.
+/// Chooses one of these lines and splits it into words.
 fn options(lines: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> + Clone {
     select(lines).prop_map(|line| line.split_terminator(' ').map(str::to_owned).collect())
 }
@@ -30,7 +30,7 @@ fn key() -> impl Strategy<Value = String> {
     select(&KEYS[..]).prop_map(str::to_owned)
 }
 
-/// An id, most of them in use.
+/// Generates ids, mostly ones that are in use.
 fn id() -> impl Strategy<Value = String> {
     prop_oneof![
         8 => (1..60u8, 0..3u8).prop_map(|(ms, sequence)| format!("{ms}-{sequence}")),
@@ -47,7 +47,8 @@ fn bound() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Thresholds of `~` are such that it does not matter how Redis divides a stream into nodes.
+/// Generates trimming options. The thresholds for `~` are chosen so that the result does not depend on how
+/// Redis divides a stream into nodes.
 fn trim() -> impl Strategy<Value = Vec<String>> {
     prop_oneof![
         2 => select(&COUNTS[..]).prop_map(|count| words(&["MAXLEN", count])),
@@ -177,12 +178,13 @@ fn borrowed(command: &[String]) -> Vec<&[u8]> {
     command.iter().map(String::as_bytes).collect()
 }
 
-/// Fields of `XINFO` that tell times, or how Redis stores a stream.
+/// The fields of `XINFO` that report times or Redis' storage layout.
 const UNEQUAL: [&str; 5] = ["radix-tree-keys", "radix-tree-nodes", "seen-time", "idle", "inactive"];
 /// Fields that Redis 7.0 lacks.
 const LACKING: [&str; 2] = ["inactive", "active-time"];
 
-/// A reply without times. `is_listed`: whether an array that begins with an id is a pending entry, of which the last part but one is a time.
+/// Removes times from a reply. If `is_listed`, an array that begins with an id is a pending entry, whose
+/// second-to-last item is a time.
 fn timeless(reply: &Reply, is_listed: bool) -> Reply {
     let Reply::Array(items) = reply else { return reply.clone() };
     let name = |item: &Reply| match item {
@@ -211,18 +213,19 @@ fn timeless(reply: &Reply, is_listed: bool) -> Reply {
     Reply::Array(kept)
 }
 
-/// The reply as both sides can give it.
+/// Normalizes a reply so that both sides can be compared.
 fn comparable(command: &[String], reply: &Reply) -> String {
     let is_listed = matches!(command[0].as_str(), "XPENDING" | "XINFO");
     let shown = show(&timeless(&as_resp2(reply), is_listed));
-    // What 7.0 says in other words.
+    // Redis 7.0 words these errors differently.
     shown
         .replace("'xread' list", "XREAD list")
         .replace("'xreadgroup' list", "XREAD list")
         .replace("or '>' must", "or '$' must")
 }
 
-/// What has to follow a command: a missing group is created, most of the time, and consumers are to be there before they read.
+/// Returns the commands to run after `command`: a missing group is usually created, and consumers must exist
+/// before they read.
 fn following(command: &[String], reply: &Reply) -> Vec<Vec<String>> {
     let error = reply.error().map_or("", |error| error.text());
     let quoted: Vec<&str> = error.split('\'').skip(1).step_by(2).collect();
@@ -243,7 +246,8 @@ fn following(command: &[String], reply: &Reply) -> Vec<Vec<String>> {
     }
 }
 
-/// Each side gets the stream that the other one has dumped: what follows shows whether it is the same.
+/// Restores on each side the stream that the other side has dumped. Later commands show whether it is
+/// unchanged.
 fn exchange(redis: &mut Redis, store: &mut Store, key: &[u8]) -> bool {
     let (ours, theirs) = (store.run(&[b"DUMP", key]).reply, redis.ask(&[b"DUMP", key]));
     let (Reply::Bulk(ours), Reply::Bulk(theirs)) = (&ours, &theirs) else {
@@ -272,7 +276,7 @@ fn streams_are_those_of_a_real_redis() {
             log.push("DUMP and RESTORE".to_owned());
         }
         let mut next = vec![strategy.new_tree(&mut runner).unwrap().current()];
-        // Redis 7.4 brought this id.
+        // The id `+` requires Redis 7.4.
         if next[0][0] == "XREAD" && next[0].iter().any(|word| word == "+") {
             continue;
         }
@@ -301,7 +305,8 @@ fn streams_are_those_of_a_real_redis() {
 
 #[test]
 fn any_words_for_streams_are_answered() {
-    // The store checks what holds for every command: the same outcome twice, no effects of an error, no key that routing missed.
+    // The store checks the invariants of every command: evaluation is deterministic, errors have no effects,
+    // and routing knows all accessed keys.
     let mut runner = TestRunner::deterministic();
     let (strategy, mut store) = (command(), Store::default());
     store.now_ms = 1_000_000;

@@ -1,4 +1,5 @@
-//! Bitmaps, HyperLogLogs and other strings that a real Redis makes, too: `scripts/compare-redis` starts one and runs the ignored tests here.
+//! Compares bitmaps, HyperLogLogs and other strings with those of a real Redis. `scripts/compare-redis`
+//! starts one and runs the ignored tests.
 
 use crate::compare::{Redis, as_resp2, runner};
 use crate::store::{Store, show};
@@ -22,7 +23,7 @@ impl Pair {
         (ours, as_resp2(&self.redis.ask(words)))
     }
 
-    /// Asks both and demands the very same reply.
+    /// Sends a command to both sides and asserts that the replies are identical.
     fn same(&mut self, words: &[&[u8]]) -> Reply {
         let (ours, theirs) = self.ask(words);
         if ours != theirs {
@@ -73,7 +74,8 @@ fn field() -> impl Strategy<Value = String> {
         3 => (encoding(), offset()).prop_map(|(encoding, at)| format!("GET {encoding} {at}")),
         6 => (one_of(&["SET", "INCRBY"]), encoding(), offset(), number)
             .prop_map(|(name, encoding, at, number)| {
-                // Redis takes the most negative numbers for too large ones: SAT sets the highest integer instead of the lowest.
+                // Avoid the most negative numbers: Redis treats them as too large, so `SAT` sets the highest
+                // integer instead of the lowest.
                 let number = if name == "SET" { number.max(i64::MIN / 2) } else { number };
                 format!("{name} {encoding} {at} {number}")
             }),
@@ -90,7 +92,7 @@ fn number() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Commands on strings whose replies say all that there is to compare.
+/// Generates string commands that can be compared by their replies alone.
 fn command() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let set = prop::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..16);
     let letters = (key(), "[ab]{0,12}").prop_map(|(key, value)| line(vec![format!("SET {key}"), value]));
@@ -137,7 +139,8 @@ fn strings_are_those_of_a_real_redis() {
     for _ in 0..commands {
         let words = strategy.new_tree(&mut runner).unwrap().current();
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        // Redis looks at all words of these before the key since 7.2; the one here may be older.
+        // Since 7.2, Redis validates all arguments of these commands before it looks up the key. The Redis
+        // under test may be older.
         let may_be_lax = matches!(words[0], b"BITCOUNT" | b"BITPOS");
         if may_be_lax && matches!(pair.ask(&words), (Reply::Error(_), Reply::Integer(-1 | 0))) {
             continue;
@@ -155,12 +158,12 @@ fn add(pair: &mut Pair, key: &[u8], elements: &[Vec<u8>]) {
     pair.same(&[b"GET", key]);
 }
 
-/// Compares the count. Redis keeps it in the value, therefore in that of a copy.
+/// Compares the counts. Redis caches the count in the value, so it counts a copy.
 fn count(pair: &mut Pair, key: &[u8]) {
     let ours = pair.store.run(&[b"PFCOUNT", key]).reply;
     pair.redis.ask(&[b"COPY", key, b"copy", b"REPLACE"]);
     assert_eq!(ours, pair.redis.ask(&[b"PFCOUNT", b"copy"]), "PFCOUNT {}", key.escape_ascii());
-    // What Redis has counted is read here.
+    // Check that the count cached by Redis is read correctly.
     let Reply::Bulk(counted) = pair.redis.ask(&[b"GET", b"copy"]) else { panic!("no copy") };
     pair.store.run(&[b"SET", b"copy", &counted]);
     assert_eq!(ours, pair.store.run(&[b"PFCOUNT", b"copy"]).reply);
@@ -178,7 +181,8 @@ fn hyperloglogs_are_those_of_a_real_redis() {
     };
     let (mut added, mut parts) = (0, 0);
     while added < ELEMENTS_MAX {
-        // Single ones at first, then ever more at once; every other part goes to a key of its own as well, to be merged.
+        // Add single elements at first, then ever larger batches. Each batch is also added to one of several
+        // other keys, which are merged.
         let part = elements(1 + added / 64, &mut runner);
         added += part.len();
         parts += 1;

@@ -1,5 +1,5 @@
-//! The elements of expanded collections in memory, as a tree has them. Purge markers take effect at once, so that a range which is read again after
-//! it was given up shows as a wrong reply.
+//! In-memory storage for the elements of expanded collections, laid out as in a tree. Purge markers take
+//! effect immediately, so that reading a purged range shows up as a wrong reply.
 
 use bytes::Bytes;
 use kvorum_model::{
@@ -9,15 +9,15 @@ use kvorum_model::{
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The entries beside those of users' keys.
+/// All entries other than those of user keys.
 #[derive(Default)]
 pub(crate) struct Elements {
     entries: BTreeMap<Vec<u8>, Bytes>,
-    /// What was read: tree keys of elements, the first and last ones of ranges.
+    /// The reads so far: the tree keys of elements, and the bounds of ranges.
     read: RefCell<BTreeSet<Vec<u8>>>,
-    /// What the next look misses in memory.
+    /// The reads whose next attempt is a cache miss.
     cold: RefCell<BTreeSet<Vec<u8>>>,
-    /// How many entries were asked for or shown.
+    /// The number of entries looked up or visited.
     pub(crate) looked_at: Cell<usize>,
 }
 
@@ -50,7 +50,7 @@ impl Elements {
         Ok(())
     }
 
-    /// Whatever was read so far is missed in memory once.
+    /// Makes each read so far miss the cache once.
     pub(crate) fn cool(&self) {
         self.cold.borrow_mut().clone_from(&self.read.borrow());
     }
@@ -73,9 +73,9 @@ impl Elements {
         }
     }
 
-    /// Each expanded collection must have as many elements as its metadata entry says.
+    /// Asserts that each expanded collection has as many elements as its metadata entry states.
     pub(crate) fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
-        // Of a long string the metadata entry has the length.
+        // For a paged string, the count in the metadata entry is its length.
         for (incarnation, count) in records.filter(|record| record.tag != TAG_PAGED).filter_map(expanded) {
             let mut prefix = vec![ELEMENT_KIND];
             prefix.extend_from_slice(incarnation.as_bytes());
@@ -106,7 +106,7 @@ fn expanded(record: &Record) -> Option<(Incarnation, u64)> {
         return None;
     }
     let count = record.value.get(11..)?;
-    // Fields with due times.
+    // Skip the marker of a hash with field expiry.
     let count = count.strip_prefix(&[255; 10]).unwrap_or(count);
     let length = count.iter().take_while(|byte| **byte >= 0x80).count() + 1;
     let count = count.iter().take(length).rev().fold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f));

@@ -1,4 +1,4 @@
-//! The same commands on packed and on expanded collections: no reply may tell which they are.
+//! Runs the same commands on packed and on expanded collections. The replies must not depend on the encoding.
 
 use crate::store::{Store, show};
 use kvorum_model::{PackedLimits, Reply};
@@ -6,7 +6,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeSet;
 
-/// The limits up to which collections are packed: as in releases without expanded ones, none, few elements, the usual.
+/// Generates limits for packed collections: always packed (as in releases without the expanded encoding),
+/// never packed, few elements, and the default.
 pub(crate) fn limits() -> impl Strategy<Value = Option<PackedLimits>> {
     select(&LIMITS[..])
 }
@@ -24,7 +25,8 @@ fn words(line: &str) -> Words {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Commands whose place in their key's life matters: what makes, copies, renames, replaces and deletes collections.
+/// Generates commands that affect the lifetime of a collection: they create, copy, rename, replace and delete
+/// it.
 fn command() -> impl Strategy<Value = Words> {
     let key = || select(&["{k}a", "{k}b", "{k}c", "elsewhere"][..]);
     let element = || select(&["1", "2", "-7", "10", "300"][..]);
@@ -74,7 +76,7 @@ fn borrowed(words: &Words) -> Vec<&[u8]> {
     words.iter().map(Vec::as_slice).collect()
 }
 
-/// A list was once gathered from its whole space, with elements that a purge marker covers and that are no longer its own.
+/// Regression test: a list was read from its whole space, including elements covered by a purge marker.
 #[test]
 fn what_is_cut_off_is_in_no_copy() {
     for (cut, left) in [("LPOP {k}a 128", 42), ("RPOP {k}a 130", 40), ("LTRIM {k}a 129 168", 40)] {
@@ -148,7 +150,7 @@ fn commands_that_delete_leave_no_elements_behind() {
         end.iter_mut().filter(|word| *word == b"$").for_each(|word| *word = dump.to_vec());
         let outcome = store.run(&borrowed(&end));
         assert!(!outcome.reply.is_error(), "{}", show(&outcome.reply));
-        // Its purge marker is an entry, too, which the engine drops.
+        // The purge marker is also an entry, but the engine drops it.
         assert_eq!(store.orphans(), 0, "{end:?}");
     }
 }
@@ -237,7 +239,8 @@ fn a_scan_returns_each_element_once() {
     }
 }
 
-/// Regression: BullMQ asks once for the children of a job, of which Redis returns up to 128 whatever `COUNT` says.
+/// Regression test: BullMQ reads the children of a job with one scan, relying on Redis to return up to 128
+/// regardless of `COUNT`.
 #[test]
 fn one_scan_returns_a_collection_that_redis_would_keep_as_one_value() {
     for limits in LIMITS {
@@ -258,7 +261,8 @@ fn one_scan_returns_a_collection_that_redis_would_keep_as_one_value() {
         assert_eq!(scanned(&mut store, "SSCAN short 0 COUNT 10"), (true, 65));
         let (is_whole, found) = scanned(&mut store, "SSCAN long 0 COUNT 10");
         assert_eq!((is_whole, found), if limits.is_some() { (false, 10) } else { (true, 65) });
-        // Only their bytes together were looked at: BullMQ got all children again as its second page.
+        // Regression test: only the total size was checked, so BullMQ received all children again as its
+        // second page.
         store.run(&borrowed(&words(&add("just-too-long", 72, 65))));
         let page = scanned(&mut store, "SSCAN just-too-long 0 COUNT 50");
         assert_eq!(page, if limits.is_some() { (false, 50) } else { (true, 72) });
@@ -275,14 +279,15 @@ fn what_was_packed_by_an_earlier_release_is_read_and_expanded_when_it_is_written
     assert_eq!(store.run(&borrowed(&words("LLEN a"))).reply, Reply::Integer(2_998));
     assert_eq!(store.run(&borrowed(&words("LPUSH a first"))).reply, Reply::Integer(2_999));
     assert_eq!(store.run(&borrowed(&words("LINDEX a 0"))).reply, Reply::bulk("first"));
-    // Beyond what one value can have.
+    // Grow the list beyond the maximum size of a packed value.
     let mut push = words("RPUSH a");
     push.resize(1_002, vec![b'y'; 1_000]);
     assert_eq!(store.run(&borrowed(&push)).reply, Reply::Integer(3_999));
     assert_eq!(store.run(&borrowed(&words("RPOP a"))).reply, Reply::Bulk(vec![b'y'; 1_000].into()));
 }
 
-/// Sets of 3,000 members and of three, as many places, and a string of a megabyte.
+/// Creates a store with sets and sorted sets of 3,000 and of three members, 3,000 geospatial positions, and a
+/// string of one megabyte.
 fn large_and_small(limits: Option<PackedLimits>) -> Store {
     let (mut store, mut dice) = (Store::packing(limits), fastrand::Rng::with_seed(8));
     let all = |each: &mut dyn FnMut(usize) -> String| (0..3_000).map(each).collect::<Vec<_>>().join(" ");
@@ -302,7 +307,7 @@ fn large_and_small(limits: Option<PackedLimits>) -> Store {
     store
 }
 
-// Each of these read all elements of its keys.
+// Regression test: each of these commands used to read all elements of its keys.
 #[test]
 fn commands_that_concern_few_elements_read_few() {
     let (mut packed, mut expanded) = (large_and_small(None), large_and_small(LIMITS[3]));
@@ -328,7 +333,7 @@ fn commands_that_concern_few_elements_read_few() {
         "BITPOS b 1",
         "BITPOS b 1 72003 -1 BIT",
         "BITFIELD_RO b GET i63 16381 GET u8 72013 GET u9 8388603",
-        // Each destination is a source, of which a part was read.
+        // In these commands, the destination is also a source that was read only in part.
         "GEOSEARCHSTORE g g FROMMEMBER m9 BYRADIUS 2 km",
         "ZRANGE g 0 -1 WITHSCORES",
         "ZINTERSTORE z 2 y z",

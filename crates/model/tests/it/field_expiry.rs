@@ -1,4 +1,4 @@
-//! Fields of hashes that expire by themselves, beside a plain map of fields; and the same commands sent to a real Redis, if it is one that knows them.
+//! Tests the expiry of hash fields against a reference model, and against a real Redis that supports it.
 
 use crate::compare::{Redis, runner};
 use crate::encodings::limits;
@@ -9,19 +9,19 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use std::collections::BTreeMap;
 
-/// What a hash holds: fields with their values and due times, and the expiry of its key.
+/// The reference model of a hash: its fields with their values and expiry times, and the expiry of its key.
 #[derive(Default, Debug, Clone)]
 struct Plain {
     fields: BTreeMap<String, (String, Option<u64>)>,
     expires_at: Option<u64>,
 }
 
-/// What a command does to a due time.
+/// How a command changes the expiry time of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Time {
     Keep,
     Drop,
-    /// In so many milliseconds.
+    /// Expire after this many milliseconds.
     In(u64),
 }
 
@@ -37,7 +37,7 @@ enum Step {
     Persist(Vec<String>),
     ExpireKey(u64),
     PersistKey,
-    /// Nothing that could be seen changes.
+    /// Commands that cause no observable change.
     Same(&'static str),
 }
 
@@ -142,7 +142,7 @@ impl Plain {
         }
     }
 
-    /// Does the same, and answers what the command must.
+    /// Applies a step to the model and returns the expected reply.
     fn apply(&mut self, step: &Step, now: u64) -> Reply {
         let had = self.fields.len();
         match step {
@@ -221,7 +221,7 @@ fn texts(reply: Reply) -> Vec<String> {
     }
 }
 
-/// All commands that read must see exactly what the plain map has.
+/// Asserts that all read commands see exactly the contents of the model.
 fn check(store: &mut Store, plain: &Plain) {
     let mut all: Vec<_> = texts(run(store, "HGETALL h")).chunks(2).map(<[String]>::to_vec).collect();
     all.sort();
@@ -252,14 +252,14 @@ fn check(store: &mut Store, plain: &Plain) {
     }
 }
 
-/// Takes the hash to another key and back, by which way ever.
+/// Runs commands that must leave the hash unchanged, such as moving it to another key and back.
 fn go_round(store: &mut Store, way: &str) {
     if way != "DUMP" {
         way.split('|').for_each(|line| _ = run(store, line));
         return;
     }
     let Reply::Integer(ttl) = run(store, "PEXPIRETIME h") else { panic!("no time") };
-    // A time to live that ends now is none for `RESTORE`.
+    // `RESTORE` treats an expiry equal to the current time as already past.
     if ttl.unsigned_abs() != store.now_ms
         && let Reply::Bulk(payload) = store.run(&[b"DUMP", b"h"]).reply
     {
@@ -305,7 +305,7 @@ fn writers_remove_some_due_fields_and_the_sweep_the_others() {
     run(&mut store, "HSET h stays 1");
     store.now_ms += 6;
     assert_eq!(run(&mut store, "HLEN h"), Reply::Integer(1));
-    // The field's entry, and two of its time for each that goes.
+    // One entry for the written field, and three for each removed field: its value and two for its expiry.
     let outcome = store.run(&[b"HSET", b"h", b"stays", b"2"]);
     assert_eq!((outcome.reply, outcome.elements), (Reply::Integer(0), 1 + 3 * 64));
     assert_eq!(run(&mut store, "REAP h"), Reply::Integer(1_000));
@@ -314,7 +314,8 @@ fn writers_remove_some_due_fields_and_the_sweep_the_others() {
     assert_eq!(texts(run(&mut store, "HGETALL h")), ["stays", "2"]);
 }
 
-/// Times that pass by themselves would make a comparison a matter of luck: these are all far away, or past.
+/// Replaces relative times with absolute ones in the far future or the past, so that the comparison does not
+/// depend on timing.
 fn at_fixed_times(mut words: Vec<String>) -> Vec<String> {
     for at in 0..words.len() {
         let (name, time) = match &words[at][..] {
@@ -329,7 +330,7 @@ fn at_fixed_times(mut words: Vec<String>) -> Vec<String> {
     words
 }
 
-/// A Redis of release 8 or later: `NEWER_REDIS=…/redis-server scripts/compare-redis`.
+/// Requires Redis 8 or later: `NEWER_REDIS=…/redis-server scripts/compare-redis`.
 #[test]
 #[ignore = "needs a Redis: scripts/compare-redis"]
 fn fields_expire_as_in_a_real_redis() {

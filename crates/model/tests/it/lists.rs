@@ -1,4 +1,5 @@
-//! Lists against a plain model of what they mean: a `VecDeque` for each key. `PROPTEST_CASES=N` for more.
+//! Tests lists against a reference model: a `VecDeque` for each key. Set `PROPTEST_CASES=N` to run more
+//! cases.
 
 use crate::encodings::limits;
 use crate::store::{Store, show};
@@ -7,7 +8,8 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 
 const KEYS: [&str; 2] = ["{k}a", "{k}b"];
-/// Few, so that they meet; one with a length of two bytes in the encoding.
+/// Only a few distinct elements, so that duplicates occur. The last one needs a two-byte length in the
+/// encoding.
 const ELEMENTS: [&str; 5] = [
     "1",
     "2",
@@ -127,7 +129,7 @@ fn is_within(at: usize, length: usize, start: i64, stop: i64) -> bool {
     (absolute(start)..=absolute(stop)).contains(&(at as i128))
 }
 
-/// What the step must answer, `None` for an error; changes `plain` accordingly.
+/// Applies a step to `plain` and returns the expected reply, or `None` for an error.
 fn expected(plain: &mut Plain, step: &Step) -> Option<Reply> {
     match step {
         Step::Push { key, left, only_present, elements } => {
@@ -266,7 +268,8 @@ proptest! {
                 Some(wanted) => prop_assert_eq!(&outcome.reply, &wanted, "{}", line),
                 None => prop_assert!(outcome.reply.is_error(), "{}: {:?}", line, outcome),
             }
-            // An effect is a replicated write: what stays as it was has none. Equal elements may change places.
+            // Each effect is a replicated write, so an unchanged list must have none. A rotation of equal
+            // elements is the exception.
             let changed = (0..KEYS.len()).filter(|key| before.get(key) != plain.get(key)).count();
             let turns = matches!(step, Step::Move { from, to, off_left, to_left } if from == to && off_left != to_left);
             prop_assert!(outcome.effects.len() == changed || turns, "{}: {:?}", line, outcome);

@@ -1,11 +1,12 @@
-//! Long strings, which are stored in pages once a part of them is changed: no reply may tell.
+//! Tests long strings, which are stored in pages once they are modified in part. The replies must not depend
+//! on this.
 
 use crate::store::{Store, show};
 use kvorum_model::{PackedLimits, Reply};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Near the ends of pages, and of the length from which on there are any.
+/// Generates offsets near page boundaries and near the length at which paging starts.
 fn place() -> impl Strategy<Value = usize> {
     let near = select(&[0usize, 2048, 4096, 65_536, 67_584, 100_000, 131_072][..]);
     (near, 0..5usize).prop_map(|(near, by)| (near + by).saturating_sub(2))
@@ -57,7 +58,7 @@ fn command() -> impl Strategy<Value = String> {
 }
 
 fn run(store: &mut Store, line: &str) -> Reply {
-    // A text may have spaces: it is the last word.
+    // The text may contain a space, but it is always the last word.
     let words: Vec<&[u8]> = match line.split_once("some text") {
         Some((before, _)) => {
             before.split_terminator(' ').map(str::as_bytes).chain([&b"some text"[..]]).collect()
@@ -97,7 +98,7 @@ fn a_change_of_a_long_string_writes_one_page() {
         assert!(!outcome.reply.is_error(), "{line}");
         outcome.elements
     };
-    // The owner record, the only page with anything but zeros, and the changed one.
+    // The owner record, the only page that is not all zeros, and the changed page.
     assert_eq!(changed("SETBIT s 5 1"), 3);
     for (line, entries) in [
         ("SETBIT s 5 1", 0),

@@ -1,4 +1,4 @@
-//! A view of what is not stored yet, over what is.
+//! A view that layers unstored effects over a base view.
 
 use bytes::Bytes;
 use kvorum_model::{
@@ -7,8 +7,9 @@ use kvorum_model::{
 };
 use std::collections::HashMap;
 
-/// A view that shows effects on top of a base: what the commands of a transaction see of the ones before them. The plainest one there can be,
-/// to hold commands to; a node keeps its own, over namespaces and clears.
+/// A view that shows effects on top of a base, so that each command of a transaction sees the earlier ones.
+/// This is a minimal implementation for testing commands; a node has its own, which also handles namespaces
+/// and clears.
 pub(crate) struct Overlay<'v, 'r> {
     base: &'v dyn View,
     changed: HashMap<Vec<u8>, (u64, Effect<'r>)>,
@@ -16,12 +17,12 @@ pub(crate) struct Overlay<'v, 'r> {
 }
 
 impl<'v, 'r> Overlay<'v, 'r> {
-    /// Nothing on top of `base` yet.
+    /// Creates an empty overlay on `base`.
     pub(crate) fn new(base: &'v dyn View) -> Overlay<'v, 'r> {
         Overlay { base, changed: HashMap::new(), elements: ElementChanges::default() }
     }
 
-    /// Shows `effects` from now on, each at the version that the base gives next for its key.
+    /// Makes `effects` visible, each with the base's next version for its key.
     pub(crate) fn apply(&mut self, effects: &Effects<'r>) {
         for effect in effects.as_slice() {
             let version = self.base.next_version(effect.key());

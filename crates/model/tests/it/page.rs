@@ -1,4 +1,4 @@
-//! The page for people who come from Redis is made from the table; this keeps the file in the repository current.
+//! Checks that `docs/coming-from-redis.md` matches the page generated from the command table.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Random commands against plain models of what they mean. `PROPTEST_CASES=N` for more; a failing case is printed and shrunk.
+//! Tests random commands against reference models. Set `PROPTEST_CASES=N` to run more cases. A failing case
+//! is shrunk and printed.
 
 use crate::store::{Outcome, Store};
 use kvorum_model::Reply;
@@ -35,10 +36,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Value, last millisecond, version.
+/// Maps each key to its value, expiry and version.
 type Plain = BTreeMap<u8, (String, Option<u64>, u64)>;
 
-/// What the step must answer; changes `plain` accordingly. `version`: that of the next write.
+/// Applies a step to `plain` and returns the expected reply. `version` is the version of the next write.
 fn expected(plain: &mut Plain, step: &Step, now: u64, version: u64) -> Option<Result<i64, ()>> {
     plain.retain(|_, (_, until, _)| until.is_none_or(|at| at >= now));
     Some(match step {
@@ -48,7 +49,7 @@ fn expected(plain: &mut Plain, step: &Step, now: u64, version: u64) -> Option<Re
         }
         Step::Incr(key, by) => {
             let (text, until, _) = plain.get(key).cloned().unwrap_or(("0".into(), None, 0));
-            // What appending made of it need not be canonical.
+            // After `APPEND`, the text may not be a canonical integer.
             let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
             let sum = number.and_then(|number| number.checked_add(*by)).ok_or(());
             if let Ok(sum) = sum {
@@ -99,7 +100,7 @@ proptest! {
     #[test]
     fn counters_tails_and_lifetimes_follow_a_plain_model(
         steps in prop::collection::vec(step(), 1..60),
-        // Versions near the top too: nothing may take them for signed or rounded numbers.
+        // Also test versions near `u64::MAX`, which must not be treated as signed or be rounded.
         last_version in prop_oneof![Just(0), Just(u64::MAX - 1_000)],
     ) {
         let mut store = Store::after(last_version);
@@ -132,8 +133,8 @@ proptest! {
         }
     }
 
-    /// Whatever words come: no panic, the same outcome twice, no effects of an error or of a reading command, no key that routing missed
-    /// (all checked by the store).
+    /// For arbitrary words, the store checks that there is no panic, that evaluation is deterministic, that
+    /// errors and read commands have no effects, and that routing knows all accessed keys.
     #[test]
     fn any_words_are_answered(commands in prop::collection::vec(crate::words::command(), 1..40)) {
         let mut store = Store::default();
@@ -144,7 +145,7 @@ proptest! {
         }
     }
 
-    /// A transaction ends as its commands would have, one by one.
+    /// A transaction has the same outcome as its commands run one by one.
     #[test]
     fn a_transaction_ends_as_its_commands_do(commands in prop::collection::vec(crate::words::command(), 1..12)) {
         let (mut together, mut apart) = (Store::default(), Store::default());

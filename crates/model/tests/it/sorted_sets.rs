@@ -1,4 +1,4 @@
-//! Random commands on sorted sets against a plain model of them.
+//! Tests random commands on sorted sets against a reference model.
 
 use crate::encodings::limits;
 use crate::store::Store;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// Member → score.
 type Members = BTreeMap<String, f64>;
-/// Key → members and last millisecond.
+/// Maps each key to its members and expiry.
 type Plain = BTreeMap<u8, (Members, Option<u64>)>;
 
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ fn name(member: u8) -> String {
     format!("m{member}")
 }
 
-/// The members as they must stand.
+/// Returns the members in their expected order.
 fn sorted(members: &Members) -> Vec<(String, f64)> {
     let mut all: Vec<_> = members.iter().map(|(name, score)| (name.clone(), *score)).collect();
     all.sort_by(|one, other| one.1.partial_cmp(&other.1).unwrap().then_with(|| one.0.cmp(&other.0)));
@@ -108,7 +108,7 @@ fn combined(plain: &Plain, how: &str, from: &[(u8, f64)], aggregate: &str) -> Me
     all
 }
 
-/// What the step must answer; changes `plain` accordingly.
+/// Applies a step to `plain` and returns the expected reply.
 fn expected(plain: &mut Plain, step: &Step, until: u64) -> Reply {
     let replaced = |plain: &mut Plain, key: u8, members: Members| {
         let size = members.len();
@@ -203,7 +203,7 @@ fn run(store: &mut Store, line: &str) -> Reply {
     store.run(&words).reply
 }
 
-/// A number of a range and whether the range is without it, as `ZRANGEBYSCORE` reads it.
+/// Formats a bound of `ZRANGEBYSCORE` from a number and whether it is exclusive.
 fn end((number, is_open): (i8, bool)) -> String {
     format!("{}{number}", if is_open { "(" } else { "" })
 }
@@ -277,7 +277,7 @@ proptest! {
         prop_assert_eq!(chosen.len() as u64, wanted);
         let Reply::Pairs(all) = pairs(&all) else { unreachable!() };
         prop_assert!(chosen.iter().all(|pair| all.contains(pair)));
-        // Some members come in their order, all of them the other way round.
+        // A subset is returned in ascending order, the whole set in descending order.
         let places: Vec<_> = chosen.iter().map(|pair| all.iter().position(|each| each == pair)).collect();
         let is_all = chosen.len() == size;
         let is_in_order = places.is_sorted_by(|one, next| if is_all { one > next } else { one < next });

@@ -1,22 +1,24 @@
-//! Long lists that lose and get elements in their middle, against a plain model: a `Vec`. `SEED=n` repeats a run, `SEEDS=n` makes more.
+//! Tests insertion and removal in the middle of long lists against a reference model, a `Vec`. `SEED=n`
+//! repeats a run, and `SEEDS=n` sets the number of runs.
 
 use crate::store::Store;
 use kvorum_model::{PackedLimits, Reply};
 
-/// What a command on a single element may write besides it: neighbours that are moved, and where they are now.
+/// The maximum number of entries that a command on a single element may write: moved neighbours and their new
+/// positions.
 const FEW: usize = 260;
 
 fn limits(elements_max: usize) -> Option<PackedLimits> {
     Some(PackedLimits { bytes_max: 1024, elements_max })
 }
 
-/// A list and its model. No element is there twice.
+/// A list and its model. All elements are distinct.
 struct Side {
     store: Store,
     plain: Vec<String>,
     dice: fastrand::Rng,
     next: u32,
-    /// Commands that are yet to be run as one transaction, with their replies.
+    /// Commands queued to run as one transaction, with their expected replies.
     waiting: Vec<(String, Reply)>,
 }
 
@@ -83,7 +85,7 @@ impl Side {
         self.expect(format!("{name} l {count}"), array(&gone));
     }
 
-    /// One of a few places in the list where most changes are made, or any other.
+    /// Chooses an index, usually near one of a few hot spots in the list.
     fn place(&mut self) -> usize {
         let place = self.plain.len() * self.dice.usize(1..4) / 4 + self.dice.usize(0..150);
         if self.dice.u8(0..4) == 0 {
@@ -154,7 +156,7 @@ impl Side {
                 }
             }
             37 => {
-                // Many at once, by a value that they have in common.
+                // Remove many elements at once by first giving them the same value.
                 let every = self.dice.usize(2..200);
                 let ranks: Vec<usize> = (0..self.plain.len()).skip(every / 2).step_by(every).collect();
                 ranks.iter().for_each(|rank| self.expect(format!("LSET l {rank} x"), Reply::Ok));
@@ -201,7 +203,7 @@ fn what_happens_in_the_middle_of_a_long_list_follows_a_plain_model() {
     }
 }
 
-/// One removal from the middle once wrote half of the list again.
+/// Regression test: one removal from the middle used to rewrite half of the list.
 #[test]
 fn one_element_in_the_middle_costs_few_entries() {
     let mut side = Side::new(1, 128, 20_000);
@@ -212,7 +214,7 @@ fn one_element_in_the_middle_costs_few_entries() {
         assert!(!outcome.reply.is_error(), "{line}: {:?}", outcome.reply);
         outcome.elements
     };
-    // The element, and the runs that the list has now.
+    // The element, and the leaf with the list's runs.
     assert_eq!(elements(format!("LREM l 1 {}", plain[10_000])), 2);
     assert_eq!(elements(format!("LINSERT l BEFORE {} new", plain[5_000])), 2);
     assert_eq!(elements(format!("LINSERT l BEFORE {} next", plain[5_000])), 2);
@@ -220,12 +222,12 @@ fn one_element_in_the_middle_costs_few_entries() {
     assert_eq!(elements("LPOP l".into()), 2);
     assert_eq!(elements("RPUSH l z".into()), 2);
     assert_eq!(elements("LTRIM l 8000 -1".into()), 4, "a purge marker, and the two new ones");
-    // What is left in one piece needs to know of no runs: the first of these deletes them.
+    // A list that is a single run again becomes dense: the first of these commands deletes its leaf.
     assert_eq!(elements("LPOP l 3000".into()), 2);
     assert_eq!(elements("LPOP l".into()), 1);
 }
 
-/// Runs that are too many for one entry are in several.
+/// Runs that do not fit into one leaf are split over several.
 #[test]
 fn a_list_with_many_gaps_is_found_by_ranks() {
     let mut side = Side::new(2, 128, 12_000);

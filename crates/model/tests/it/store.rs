@@ -1,4 +1,4 @@
-//! A namespace in memory, on which commands are run as a shard runs them.
+//! An in-memory namespace that runs commands as a shard does.
 
 use crate::elements::Elements;
 use crate::overlay::Overlay;
@@ -9,26 +9,26 @@ use kvorum_model::{
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Pages of long replies: a few elements, so that most have several.
+/// The page size for long replies. It holds only a few elements, so that most replies have several pages.
 const PAGE_BYTES: u64 = 300;
 
-/// Keys and their records; `now_ms` is set by the test, the version rises by one for each command with effects.
+/// Keys and their records. The test sets `now_ms`, and each command with effects increments the version.
 #[derive(Default)]
 pub(crate) struct Store {
     keys: BTreeMap<Vec<u8>, Record>,
     last_version: u64,
     pub(crate) now_ms: u64,
-    /// Commands so far: each has its own random numbers.
+    /// The number of commands run so far, used as the random seed of each command.
     commands: Cell<u64>,
-    /// Keys that the next look misses in memory, as a cold block would.
+    /// Keys whose next read is a cache miss.
     cold: RefCell<BTreeSet<Vec<u8>>>,
-    /// Keys that were looked at.
+    /// The keys that were read.
     read: RefCell<BTreeSet<Vec<u8>>>,
-    /// Of expanded collections.
+    /// The elements of expanded collections.
     elements: Elements,
-    /// Pages that replies were compared with.
+    /// The number of reply pages that were checked.
     pub(crate) pages: Cell<u64>,
-    /// Up to which size collections are packed.
+    /// The size limits for packed collections.
     pub(crate) limits: Option<PackedLimits>,
 }
 
@@ -49,7 +49,7 @@ impl View for Store {
         self.elements.visit(range, each)
     }
 
-    /// As if keys in different slots were in different shards, whose trees are one here.
+    /// Treats each slot as a separate shard, although all share one tree here.
     fn shard(&self, key: &[u8]) -> u16 {
         slot(key)
     }
@@ -71,12 +71,12 @@ impl View for Store {
     }
 }
 
-/// What a command did: its reply, and its effects written out.
+/// The reply of a command, and its effects as text.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Outcome {
     pub(crate) reply: Reply,
     pub(crate) effects: Vec<String>,
-    /// How many entries of elements, owner records and purge markers change.
+    /// The number of changed elements, owner records and purge markers.
     pub(crate) elements: usize,
 }
 
@@ -91,12 +91,12 @@ impl Store {
         Store { limits, now_ms: 1_000_000, ..Store::default() }
     }
 
-    /// How many entries of elements were looked at since the last call.
+    /// Returns the number of element entries read since the last call.
     pub(crate) fn take_looked_at(&self) -> usize {
         self.elements.looked_at.take()
     }
 
-    /// Puts a record in place, of whatever type.
+    /// Inserts a record of any type directly.
     pub(crate) fn plant(&mut self, key: &[u8], record: Record) {
         self.keys.insert(key.to_vec(), record);
     }
@@ -109,8 +109,8 @@ impl Store {
             .any(|end| end.abs_diff(time_ms) <= margin_ms)
     }
 
-    /// Runs one command. Checks on the way what holds for every command: the same view gives the same outcome, an error has no effects, and a
-    /// command that had to wait for the disk gives the outcome that it would have given at once.
+    /// Runs one command and checks the invariants of every command: the same view gives the same outcome, an
+    /// error has no effects, and waiting for the disk does not change the outcome.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Outcome {
         let (reply, mut effects) = self.checked(words, self);
         effects.settle_incarnations(0, |key| self.next_version(key));
@@ -139,7 +139,7 @@ impl Store {
         (replies, shown)
     }
 
-    /// What the keys hold, whenever it was written: all versions are 0.
+    /// Returns the contents of all keys with their versions set to 0, so that stores can be compared.
     pub(crate) fn contents(&self) -> BTreeMap<&[u8], Record> {
         let content = |record: &Record| Record { version: 0, ..record.clone() };
         self.keys.iter().map(|(key, record)| (key.as_slice(), content(record))).collect()
@@ -196,7 +196,7 @@ impl Store {
         warm
     }
 
-    /// A reply that is made page by page has to be the same.
+    /// Asserts that the paged reply equals the reply built in one piece.
     fn check_pages(&self, tell: LongReplyFn, args: Args<'_>, view: &dyn View, whole: &Reply) {
         let Ok(Some(mut long)) = LongReply::begin(tell, args, view, self.now_ms) else { return };
         let mut all = long.next(view, self.now_ms, PAGE_BYTES).unwrap();
@@ -257,13 +257,13 @@ impl Store {
         self.elements.check(self.keys.values());
     }
 
-    /// How many entries are stored of incarnations that no key has any more.
+    /// Returns the number of stored entries whose incarnation no key refers to any more.
     pub(crate) fn orphans(&self) -> usize {
         self.elements.orphans(self.keys.values())
     }
 }
 
-/// Bytes between quotes, as a person would type them.
+/// Formats bytes as a quoted, escaped string.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }

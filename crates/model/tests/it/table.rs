@@ -1,4 +1,5 @@
-//! The table is coherent: what COMMAND tells, what routing does and what runs follow from the same rows.
+//! Checks that the command table is consistent: the replies of `COMMAND`, routing and execution all derive
+//! from the same rows.
 
 use crate::store::show;
 use kvorum_model::{Args, Available, Categories, CommandSpec, Flags, Reply, Run, lookup, resolve, table};
@@ -49,12 +50,12 @@ fn the_words_that_a_command_needs_follow_from_its_arguments() {
         let least: usize = spec.arguments.iter().map(needed).sum();
         assert_eq!(spec.arity.unsigned_abs() as usize, own_words + least, "arity of {}", spec.name);
         let open = spec.arguments.iter().any(is_open);
-        // QUIT takes anything, for old clients.
+        // `QUIT` accepts any arguments, for old clients.
         assert_eq!(spec.arity < 0, open || spec.name == "quit", "sign of the arity of {}", spec.name);
     }
 }
 
-/// Whether it may take more words, or fewer.
+/// Returns whether the argument can take a variable number of words.
 fn is_open(argument: &kvorum_model::Argument) -> bool {
     argument.optional || argument.multiple || argument.arguments.iter().any(is_open)
 }
@@ -86,7 +87,7 @@ fn flags_fit_what_runs() {
         }
         let all = spec.all_categories();
         assert_ne!(all.has(Categories::FAST), all.has(Categories::SLOW), "{}", spec.name);
-        // An available namespace has strings only; of these it can read everything. It runs no scripts.
+        // An available namespace has only strings, and supports all reads of them. It runs no scripts.
         let collections = [
             Categories::HASH,
             Categories::LIST,

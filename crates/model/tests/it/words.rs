@@ -1,17 +1,18 @@
-//! Random commands, type by type: a new type is a new [`Family`].
+//! Generators of random commands. Each data type has its own [`Family`].
 
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Commands that meet each other at the same keys, and the words that they take.
+/// Commands that share a set of keys, and the words to use as their arguments.
 struct Family {
-    /// One that stands twice comes twice as often.
+    /// The command names. A name listed twice is chosen twice as often.
     names: &'static [&'static str],
     keys: &'static [&'static str],
     words: &'static [&'static str],
 }
 
-/// Commands with time from the clock of the server would need the clocks to agree: these take times far away, and times in the past.
+/// String commands. Times near the present would require synchronized clocks, so they use times in the far
+/// future or the past.
 const STRINGS: Family = Family {
     names: &[
         "GET", "SET", "SET", "SET", "SETNX", "SETEX", "PSETEX", "GETSET", "GETDEL", "GETEX", "GETEX", "MGET",
@@ -137,7 +138,7 @@ const SETS: Family = Family {
     words: &["a", "b", "c", "d", "", "1", "2", "3", "-7", "0", "ten", "MATCH", "*", "[a-c]", "COUNT"],
 };
 
-/// For keys of any type.
+/// Commands for keys of any type.
 const ANY_TYPE: Family = Family {
     names: &[
         "DEL",
@@ -163,7 +164,7 @@ const ANY_TYPE: Family = Family {
     words: &["a", "h", "i", "s", "t", "REPLACE", "0", "100", "99999999999", "-1", "NX", "GT"],
 };
 
-/// Each with how often it is chosen.
+/// The families with their weights.
 const FAMILIES: [(u32, &Family); 4] = [(4, &STRINGS), (3, &HASHES), (3, &SETS), (1, &ANY_TYPE)];
 
 type Words = Vec<Vec<u8>>;
@@ -180,13 +181,13 @@ impl Family {
         ]
     }
 
-    /// Mostly one of its own; others show what a wrong type does.
+    /// Generates a key, usually one of this family. The others exercise wrong-type errors.
     fn key(&'static self) -> impl Strategy<Value = Vec<u8>> {
         let others = select([STRINGS.keys, HASHES.keys, SETS.keys].concat());
         prop_oneof![9 => select(self.keys), 1 => others].prop_map(|key| key.as_bytes().to_vec())
     }
 
-    /// A command with any words, mostly a key first.
+    /// Generates a command with arbitrary arguments, usually starting with a key.
     fn command(&'static self) -> BoxedStrategy<Words> {
         let rest = prop_oneof![
             1 => prop::collection::vec(self.word(), 0..5),
@@ -196,7 +197,7 @@ impl Family {
     }
 }
 
-/// `SET`, `GETEX` and the `EXPIRE`s with options that exist, and times of which most can be meant.
+/// Generates `SET`, `GETEX` and `EXPIRE` variants with valid options and mostly valid times.
 fn with_options() -> impl Strategy<Value = Words> {
     let time = || select(&["100", "200", "300", "4000000000", "4000000000000", "-1"][..]);
     let key = select(&["a", "b"][..]);
@@ -217,7 +218,7 @@ fn with_options() -> impl Strategy<Value = Words> {
 
 const LIMITS: &[&[&str]] = &[&[], &["LIMIT", "1"], &["LIMIT", "0"], &["LIMIT", "-1"], &["LIMIT"]];
 
-/// Commands on several sets, and scans with options that exist.
+/// Generates commands on several sets, and scans with valid options.
 fn of_sets() -> impl Strategy<Value = Words> {
     let keys = || prop::collection::vec(select(&["s", "t", "u", "none", "h"][..]), 1..4);
     let combined = (select(&["SINTER", "SUNION", "SDIFF"][..]), keys());
@@ -238,14 +239,14 @@ fn of_sets() -> impl Strategy<Value = Words> {
     ]
 }
 
-/// Sums of numbers of many digits: their text depends on every rounding.
+/// Generates sums of numbers with many digits, whose text depends on every rounding step.
 fn of_numbers() -> impl Strategy<Value = Words> {
     let number = "-?[0-9]{1,20}(\\.[0-9]{1,25})?(e-?[0-9]{1,2})?";
     let name = select(&["HINCRBYFLOAT", "HINCRBYFLOAT", "HSET"][..]);
     (name, number).prop_map(|(name, number)| bytes(&[name, "h", "f", &number]))
 }
 
-/// A command of the table (or none), more or less as it should be called.
+/// Generates a command, or an unknown name, with mostly valid arguments.
 pub(crate) fn command() -> impl Strategy<Value = Words> {
     let families = FAMILIES.map(|(often, family)| (often, family.command()));
     prop_oneof![
