@@ -1,4 +1,4 @@
-//! The clock of leases and time-outs: monotonic, and it counts the time for which the machine was suspended.
+//! The clock for leases and timeouts. It is monotonic and keeps counting while the machine is suspended.
 
 use kvorum_sync::Moment;
 use rustix::time::{ClockId, Timespec, clock_gettime};
@@ -10,11 +10,11 @@ const NANOS_PER_MICRO: u64 = 1000;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const CLOCK: ClockId = ClockId::Boottime;
 
-/// Here the monotonic clock includes suspension.
+/// On these systems the monotonic clock includes suspension.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// Now, in microseconds since the machine was started.
+/// Returns the current time, in microseconds since boot.
 pub fn now() -> Moment {
     moment(clock_gettime(CLOCK))
 }

@@ -1,4 +1,4 @@
-//! Time: the node's, by which expiry is judged, and the hybrid timestamps of available namespaces.
+//! The node's clocks: the time used for expiry, and the hybrid timestamps of available namespaces.
 
 pub use crate::steady::Reading;
 use crate::steady::Steady;
@@ -8,29 +8,31 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::*};
 
-/// The time that expiry is judged by. It follows the wall clock. It does not fall when that is set
-/// back by as little as good clocks differ, also not over a restart (what a client saw as expired
-/// stays so: see [`System`](crate::system::System)). A clock that is set back further was wrong:
-/// then time falls with it, and what seemed to have expired is there again.
+/// The time used to decide whether a key has expired.
+///
+/// It follows the wall clock, but does not go backwards when that clock is stepped back within the tolerated
+/// skew, even across a restart: a key that a client saw as expired stays expired (see
+/// [`System`](crate::system::System)). A larger backward step means that the clock was wrong. The time then
+/// goes back too, and keys that appeared to have expired become visible again.
 pub struct Time {
     clock: Arc<dyn Clock>,
-    /// What a good clock may differ from another one, in milliseconds.
+    /// The maximum skew of a correct clock, in milliseconds.
     skew_ms: u64,
-    /// What the store knew at the start, Unix milliseconds.
+    /// The time found in the store at startup, in Unix milliseconds.
     stored_ms: u64,
-    /// The last time handed out, Unix milliseconds.
+    /// The last time returned by `now`, in Unix milliseconds.
     last: AtomicU64,
-    /// A time that the store will know after a restart, once `noted_by` is durable.
+    /// The last time written to the store. It survives a restart once the sequence `noted_by` is durable.
     noted: AtomicU64,
     noted_by: AtomicU64,
-    /// The Unix time at which, by what the node goes by, this machine was started: what more than half of all nodes agreed on last, or what was likely
-    /// before they did; 0: the node never compared its clock.
+    /// The Unix time of this machine's boot according to the cluster: the value that a majority of nodes last
+    /// agreed on, or the best estimate before any agreement. 0 if the node has never compared its clock.
     origin_ms: AtomicU64,
     steady: Mutex<Steady>,
 }
 
 impl Time {
-    /// Continues from what the store has.
+    /// Creates the clock, resuming from the state found in the store.
     pub fn new(clock: Arc<dyn Clock>, skew_ms: u64, found: &Found) -> Time {
         let steady = Steady::new(clock.boot_id(), found.clock.as_deref(), *found == Found::default());
         let last = found.time_ms;
@@ -46,18 +48,19 @@ impl Time {
         }
     }
 
-    /// How far time may be ahead of the wall clock, in milliseconds: two good clocks may differ by so much, one being ahead and one behind.
+    /// Returns how far the time may be ahead of the wall clock, in milliseconds. This is the largest
+    /// difference between two correct clocks, one fast and one slow.
     pub fn lead_ms(skew_ms: u64) -> u64 {
         skew_ms.saturating_mul(2)
     }
 
-    /// Unix milliseconds.
+    /// Returns the current time in Unix milliseconds.
     pub fn now(&self) -> u64 {
         loop {
             let last = self.last.load(Acquire);
-            // Read after `last` was: if it is lower, the clock was set back.
+            // Read the clock after `last`, so that a lower value can only mean that it was stepped back.
             let now = self.unix_ms();
-            // Most calls find the same millisecond: no write to the shared line then.
+            // Most calls see the same millisecond; avoid writing to the shared cache line for them.
             if now <= last && self.leads_little(last, now) {
                 return last;
             }
@@ -67,13 +70,14 @@ impl Time {
         }
     }
 
-    /// The machine's clocks.
+    /// Reads the machine's boot clock and wall clock.
     pub fn machine(&self) -> Reading {
         let boot_ms = u64::try_from(self.clock.boot().as_millis()).unwrap_or(u64::MAX);
         Reading { boot_ms, unix_ms: self.clock.unix_ms() }
     }
 
-    /// What the wall clock says; what those of the other nodes say, if it is wrong, or was set a moment ago and is not compared yet.
+    /// Returns the wall clock time, or the cluster's time if the wall clock is wrong or was stepped since the
+    /// last comparison.
     fn unix_ms(&self) -> u64 {
         let Some(origin_ms) = self.origin_ms() else { return self.clock.unix_ms() };
         let Reading { boot_ms, unix_ms } = self.machine();
@@ -81,13 +85,14 @@ impl Time {
         if unix_ms.abs_diff(by_others) <= self.skew_ms { unix_ms } else { by_others }
     }
 
-    /// The Unix time at which this machine was started, by the time on which the nodes agreed last.
+    /// Returns the Unix time of this machine's boot, according to the time that the nodes last agreed on.
     pub fn origin_ms(&self) -> Option<u64> {
         Some(self.origin_ms.load(Acquire)).filter(|origin_ms| *origin_ms > 0)
     }
 
-    /// The clocks of the cluster's nodes were compared: by them the machine was started then. `is_steady`: more than half of them agree, and were not
-    /// set for long.
+    /// Records the result of comparing the cluster's clocks. `origin_ms` is this machine's boot time
+    /// according to them. `is_steady` is true if a majority of the clocks agree and have not been stepped for
+    /// a long time.
     pub fn go_by(&self, origin_ms: Option<u64>, is_steady: bool) {
         if let Some(origin_ms) = origin_ms {
             self.origin_ms.store(origin_ms, Release);
@@ -95,17 +100,18 @@ impl Time {
         self.steady.lock().set_majority(is_steady);
     }
 
-    /// Whether the machine's wall clock was not set for long.
+    /// Returns whether the machine's wall clock has not been stepped for a long time.
     pub fn is_steady(&self) -> bool {
         self.steady.lock().is_steady()
     }
 
-    /// What the store knew at the start, Unix milliseconds. That of a clock that may have been wrong.
+    /// Returns the time found in the store at startup, in Unix milliseconds. The clock that produced it may
+    /// have been wrong.
     pub fn stored_ms(&self) -> u64 {
         self.stored_ms
     }
 
-    /// What a good clock may differ from another one, in milliseconds.
+    /// Returns the maximum skew of a correct clock, in milliseconds.
     pub fn skew_ms(&self) -> u64 {
         self.skew_ms
     }
@@ -114,72 +120,78 @@ impl Time {
         time.saturating_sub(now) <= Time::lead_ms(self.skew_ms)
     }
 
-    /// The sequence that must be durable before a client may learn that something expired at
-    /// `expires_at`; `None` if the time is not in the store yet.
+    /// Returns the sequence that must be durable before a client may learn that something expired at
+    /// `expires_at`, or `None` if that time has not been written to the store yet.
     pub fn noted_by(&self, expires_at: u64) -> Option<u64> {
-        // In the opposite order of `note`: the sequence read belongs to the time read or a later one.
+        // Load in the opposite order of the stores in `note`, so that the sequence belongs to the loaded time
+        // or to a later one.
         let noted = self.noted.load(Acquire);
         let is_good = expires_at <= noted && self.leads_little(noted, self.last.load(Acquire));
         is_good.then(|| self.noted_by.load(Acquire))
     }
 
-    /// Whether the noted time has fallen behind so far that the next batch should carry it, or is that of a wrong clock.
+    /// Returns whether the next batch should record the time, because the recorded time is too old or came
+    /// from a wrong clock.
     pub fn is_stale(&self, now: u64) -> bool {
         let noted = self.noted.load(Relaxed);
         now >= noted.saturating_add(NOTE_EVERY_MS) || !self.leads_little(noted, now)
     }
 
-    /// The store took a batch with this time, at this sequence.
+    /// Records that the store accepted a batch containing `time` at `sequence`.
     pub fn note(&self, time: u64, sequence: u64) {
         self.noted_by.fetch_max(sequence, AcqRel);
         let next = |noted| Some(if self.leads_little(noted, time) { time.max(noted) } else { time });
         let _ = self.noted.fetch_update(AcqRel, Relaxed, next);
     }
 
-    /// A time that has surely passed, in Unix milliseconds, so that what expired by then can be dropped for good; 0 if there is none yet. To be
-    /// asked every second or so.
+    /// Returns a time, in Unix milliseconds, that has certainly passed, or 0 if none is known yet. Data that
+    /// expired by then can be dropped permanently. Call this about once a second.
     pub fn passed_ms(&self) -> u64 {
         let reading = Reading { unix_ms: self.unix_ms(), ..self.machine() };
         self.steady.lock().look(reading, self.skew_ms)
     }
 
-    /// What the store is to keep of the clocks for the next life, if that has changed.
+    /// Returns the clock state to persist for the next start, if it has changed.
     pub fn to_keep(&self) -> Option<Vec<u8>> {
         self.steady.lock().take_changed()
     }
 
-    /// Milliseconds since the machine was started. For durations: this clock can't be set.
+    /// Returns the milliseconds since boot. Use this for durations: the boot clock cannot be stepped.
     pub fn boot_ms(&self) -> u64 {
         self.machine().boot_ms
     }
 }
 
-/// How often a batch carries the time at least, while there are batches.
+/// While batches are being written, one of them records the time at least this often.
 const NOTE_EVERY_MS: u64 = 1000;
 
 const COUNTER_BITS: u32 = 12;
 const NODE_BITS: u32 = 10;
 
-/// 2020-01-01, from which the milliseconds of a hybrid timestamp count.
+/// The epoch of hybrid timestamps, 2020-01-01, in Unix milliseconds.
 pub const BASE_UNIX_MS: u64 = 1_577_836_800_000;
 
 /// The 42 bits of milliseconds end in the year 2159.
 const MS_MAX: u64 = (1 << 42) - 1;
 
-/// How far ahead the bound is made durable: what a restart after a crash may find its clock ahead of the wall's at most.
+/// How far ahead of the current time the durable bound is set. This limits how far the hybrid clock can be
+/// ahead of the wall clock after a crash.
 const BOUND_AHEAD_MS: u64 = 10_000;
 
-/// A stamp must be this far below the bound to be handed out: what threads hand out between a check and the use of its result is far less.
+/// A timestamp is issued only if it is at least this far below the bound. The margin is far more than other
+/// threads can advance the clock between the check and the use of its result.
 const BOUND_MARGIN_MS: u64 = 1000;
 
-/// How far the hybrid time may be ahead of the wall clock, by what was seen of others.
+/// How far timestamps observed from other nodes may put the expiry time ahead of the wall clock.
 const LEAD_MS: u64 = 1000;
 
-/// Hybrid timestamps: 42 bits of milliseconds since 2020 · 12 bits of a counter · 10 bits of the
-/// node's slot. Invariant: unique, rising, close to the wall clock, and never below one of before a
-/// restart: a bound above all of them is durable in the store before they are used.
+/// A source of hybrid timestamps: 42 bits of milliseconds since 2020, a 12-bit counter, and 10 bits for the
+/// node's slot.
+///
+/// Timestamps are unique, increasing, close to the wall clock, and never lower than one issued before a
+/// restart, because an upper bound is made durable in the store before they are used.
 pub struct HybridClock {
-    /// Milliseconds and counter of the last stamp.
+    /// The milliseconds and counter of the last timestamp.
     last: AtomicU64,
     node_slot: AtomicU64,
     /// The durable bound, milliseconds since 2020.
@@ -189,7 +201,7 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Starts above `bound`, the durable one that was found.
+    /// Creates a clock that starts above `bound`, the durable bound found in the store.
     pub fn new(node_slot: u64, bound: u64) -> HybridClock {
         let last = AtomicU64::new(bound << COUNTER_BITS);
         HybridClock {
@@ -200,7 +212,7 @@ impl HybridClock {
         }
     }
 
-    /// The next timestamp. [`HybridClock::is_bounded`] has been asked.
+    /// Returns the next timestamp. The caller must have checked [`HybridClock::is_bounded`].
     pub fn stamp(&self, unix_ms: u64) -> u64 {
         let wall = unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << COUNTER_BITS;
         let next = |last: u64| wall.max(last + 1);
@@ -208,41 +220,43 @@ impl HybridClock {
         (next(last) << NODE_BITS) | self.node_slot.load(Relaxed)
     }
 
-    /// The cluster's map gave the node this place: of one node at a time.
+    /// Sets the slot that the cluster map assigned to this node. A slot belongs to one node at a time.
     pub fn set_node_slot(&self, slot: u16) {
         self.node_slot.store(u64::from(slot), Relaxed);
     }
 
-    /// Another node gave this stamp: the next one of this node is above it. The caller has refused those too far ahead.
+    /// Observes a timestamp from another node, so that this node's next timestamp is higher. The caller must
+    /// already have rejected timestamps that are too far ahead.
     pub fn observe(&self, stamp: u64) {
         self.last.fetch_max(stamp >> NODE_BITS, AcqRel);
     }
 
-    /// By which time expiry is judged, in Unix milliseconds: the hybrid one, unless that is far ahead. Where a clock was wrong, or a crash left the
-    /// bound ahead, stamps go on above it, and nothing expires for that.
+    /// Returns the time used for expiry, in Unix milliseconds: the hybrid time, or the wall clock time if the
+    /// hybrid time is far ahead. A wrong clock or a crash can leave the bound in the future. Timestamps then
+    /// continue above it, but keys must not expire early because of that.
     pub fn expiry_ms(&self, unix_ms: u64) -> u64 {
         let now = self.now_ms(unix_ms);
         if now - unix_ms <= LEAD_MS { now } else { unix_ms }
     }
 
-    /// How far the last timestamp is ahead of the wall clock, in milliseconds.
+    /// Returns how far the last timestamp is ahead of the wall clock, in milliseconds.
     pub fn ahead_ms(&self, unix_ms: u64) -> u64 {
         self.now_ms(unix_ms) - unix_ms
     }
 
-    /// What timestamps that are so many milliseconds apart differ by.
+    /// Returns the difference between two timestamps that are `ms` milliseconds apart.
     pub fn span(ms: u64) -> u64 {
         ms << (COUNTER_BITS + NODE_BITS)
     }
 
-    /// The clock was wrong, and its timestamps are withdrawn, except those up to `highest`: it
-    /// continues above that.
+    /// Moves the clock back after it was found to be wrong. Its timestamps above `highest` have been
+    /// withdrawn, so it continues above `highest`.
     pub fn go_back(&self, highest: u64, unix_ms: u64) {
         let last = (highest >> NODE_BITS).max(self.floor(unix_ms) >> NODE_BITS);
         self.last.store(last, Release);
     }
 
-    /// As [`HybridClock::raise`], after [`HybridClock::go_back`]: also to a lower bound.
+    /// Like [`HybridClock::raise`], but may also lower the bound. Called after [`HybridClock::go_back`].
     pub fn lower<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
         let bound = self.now_ms(unix_ms).saturating_sub(BASE_UNIX_MS) + BOUND_AHEAD_MS;
@@ -251,23 +265,23 @@ impl HybridClock {
         Ok(())
     }
 
-    /// The hybrid time in Unix milliseconds: no stamp is above it, and it never falls.
+    /// Returns the hybrid time in Unix milliseconds. No timestamp is above it, and it never decreases.
     pub fn now_ms(&self, unix_ms: u64) -> u64 {
         unix_ms.max(BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS))
     }
 
-    /// Whether stamps may be handed out now: the durable bound is above all of them.
+    /// Returns whether timestamps may be issued now, that is, whether the durable bound is safely above them.
     pub fn is_bounded(&self, unix_ms: u64) -> bool {
         self.ahead(unix_ms) >= BOUND_MARGIN_MS
     }
 
-    /// Whether the clock is in use and will reach its bound soon.
+    /// Returns whether the clock is in use and will reach its bound soon.
     pub fn wants_raise(&self, unix_ms: u64) -> bool {
         let used = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS) + BOUND_AHEAD_MS / 2 > unix_ms;
         used && self.ahead(unix_ms) < BOUND_AHEAD_MS / 2
     }
 
-    /// Raises the bound by `persist`, which gets the new one and makes it durable. Blocks.
+    /// Raises the bound. `persist` receives the new bound and must make it durable. Blocks.
     pub fn raise<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
         if self.ahead(unix_ms) > BOUND_AHEAD_MS / 2 {
@@ -279,17 +293,17 @@ impl HybridClock {
         Ok(())
     }
 
-    /// The lowest bound that is above all stamps handed out: what a clean end leaves in the store.
+    /// Returns the lowest bound above all issued timestamps. A clean shutdown writes it to the store.
     pub fn tight_bound(&self) -> u64 {
         (self.last.load(Acquire) >> COUNTER_BITS) + 1
     }
 
-    /// The lowest bound that is above a stamp.
+    /// Returns the lowest bound above `stamp`.
     pub fn bound_above(stamp: u64) -> u64 {
         (stamp >> (COUNTER_BITS + NODE_BITS)) + 1
     }
 
-    /// The lowest timestamp of a time in Unix milliseconds.
+    /// Returns the lowest timestamp for a time in Unix milliseconds.
     pub fn floor(&self, unix_ms: u64) -> u64 {
         unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << (COUNTER_BITS + NODE_BITS)
     }
@@ -316,7 +330,8 @@ mod tests {
         assert_eq!(time.now(), 3_999);
     }
 
-    /// Three nodes, one of which was hours ahead: as soon as it led, half of all keys with an expiry were gone.
+    /// Regression test: one of three nodes was hours ahead, and half of all keys with an expiry disappeared
+    /// as soon as it became leader.
     #[test]
     fn a_node_whose_clock_is_wrong_goes_by_those_of_the_others() {
         let clock = TestClock::at(7_000_000);
@@ -336,7 +351,7 @@ mod tests {
         assert_eq!(time.now(), 9_000_000);
     }
 
-    /// The time that a directory knew was that of a clock that had been days ahead, and stayed the node's: for good.
+    /// Regression test: a time stored by a clock that was days ahead permanently became the node's time.
     #[test]
     fn a_wrong_time_in_the_store_is_not_believed() {
         let clock = TestClock::at(5_000);
@@ -363,7 +378,7 @@ mod tests {
         assert!(hybrid.is_bounded(wall) && persisted == 1_000_000 + BOUND_AHEAD_MS);
         let mut last = 0;
         for step in 0..10_000 {
-            // Also when the wall clock is set back.
+            // Timestamps increase even while the wall clock goes backwards.
             let stamp = hybrid.stamp(wall - step);
             assert!(stamp > last && stamp & 1023 == 5);
             last = stamp;
@@ -396,7 +411,7 @@ mod tests {
         assert!(hybrid.wants_raise(wall + 8_000));
     }
 
-    /// Everything with an expiry was gone as soon as one stamp was ahead.
+    /// Regression test: a single timestamp in the future made all keys with an expiry disappear.
     #[test]
     fn a_stamp_far_ahead_is_no_reason_to_expire() {
         let wall = BASE_UNIX_MS + 1_000_000;

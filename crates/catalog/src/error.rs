@@ -1,42 +1,46 @@
-//! What a node answers when it can't do what was asked: few kinds, so that a caller knows whether the request may have been carried out.
+//! The errors that a node returns. There are few kinds, so that a caller can tell whether the request may
+//! have been executed.
 
 use kvorum_model::{Cause, ErrorReply, Reply};
 use std::time::Duration;
 
-/// The cluster's result.
+/// A result whose error type defaults to the node's error.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of a node.
+/// An error returned by a node.
 ///
-/// All kinds but [`Error::Unknown`] and [`Error::TooFew`] mean that the request was *surely not* carried out (or asked for nothing to be carried out).
+/// All kinds except [`Error::Unknown`] and [`Error::TooFew`] mean that the request was *definitely not*
+/// executed (or had no effects to execute).
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The write buffers are full: nothing was written. Try again after the given time.
     #[error("the write buffers are full, try again in {} ms", retry_after.as_millis())]
     Busy {
-        /// When a retry is likely to be taken.
+        /// The delay after which a retry is likely to be accepted.
         retry_after: Duration,
     },
-    /// The disk is full: nothing was written. Passes by itself once there is space.
+    /// The disk is full and nothing was written. The condition clears automatically once space is available.
     #[error("{0}")]
     DiskFull(String),
-    /// The namespace has reached its `max-size`: only what deletes is carried out.
+    /// The namespace has reached its `max-size`; only commands that delete data are executed.
     #[error("{0}")]
     NamespaceFull(String),
-    /// An earlier write or sync of the store failed; it takes no writes until the node is restarted. Reads go on.
+    /// An earlier write or sync of the store failed. The store rejects writes until the node is restarted,
+    /// but still serves reads.
     #[error("{0}")]
     ReadOnly(String),
-    /// The outcome of a write is not known: it may have been carried out, and may or may not survive.
+    /// The outcome of a write is unknown: it may have been executed, and may or may not survive.
     #[error("the outcome of the write is unknown: {0}")]
     Unknown(String),
     /// Too few replicas answered in time. Some of them may have stored a write, and it may take
     /// effect later.
     #[error("Not Enough Replicas: {wanted} must answer, {at_most} can")]
     TooFew {
-        /// Those that answered, or might have yet when it was known that they are too few.
+        /// The number of replicas that had answered, or could still answer, when the request was known to
+        /// fail.
         at_most: u32,
-        /// Those that had to.
+        /// The number of replicas required.
         wanted: u32,
     },
     /// The request is over a limit; the message names the limit's setting.
@@ -45,20 +49,20 @@ pub enum Error {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// There is no namespace of this name, or not any more.
+    /// The namespace does not exist or has been dropped.
     #[error("there is no namespace {0}")]
     NoNamespace(String),
-    /// There is a namespace of this name already.
+    /// A namespace with this name already exists.
     #[error("there is a namespace {0} already")]
     Exists(String),
-    /// There is no node of this name; the message names those that there are.
+    /// No node has this name; the message lists the existing nodes.
     #[error("{0}")]
     NoNode(String),
-    /// In the cluster's present state it would lose something, or can't be done: the message says
-    /// what.
+    /// The operation is impossible or would lose something in the cluster's current state; the message gives
+    /// the reason.
     #[error("{0}")]
     NotNow(String),
-    /// An available namespace can't do this.
+    /// The operation is not supported in an available namespace.
     #[error("needs a strong namespace")]
     NeedsStrong,
     /// The store could not be read or opened: the message names file, offset, what was expected and what was found.
@@ -70,8 +74,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error as a RESP client sees it: an upper-case code, then the message, without the leading `-`. Codes are those that Redis' clients
-    /// know where there is one; `UNKNOWN` is Kvorum's own, because clients repeat the others by themselves.
+    /// Formats the error for a RESP client: an upper-case code followed by the message, without the leading
+    /// `-`. Redis' codes are used where one applies. `UNKNOWN` is specific to Kvorum, because clients retry
+    /// the other codes automatically.
     pub fn resp(&self) -> String {
         match self {
             Error::Busy { .. } => format!("BUSY {self}"),
@@ -91,12 +96,12 @@ impl Error {
         }
     }
 
-    /// The error as a reply.
+    /// Converts the error to a reply.
     pub fn reply(&self) -> Reply {
         Reply::Error(self.error_reply())
     }
 
-    /// The error as the part of a reply that tells what is behind it.
+    /// Converts the error to an error reply that also carries its cause.
     pub fn error_reply(&self) -> ErrorReply {
         let cause = match self {
             Error::TooLarge(_) => Cause::TooLarge,
@@ -109,7 +114,7 @@ impl Error {
 }
 
 impl From<kvorum_engine::Error> for Error {
-    /// An error of a read, of opening, or of a write that the engine refused to take.
+    /// Converts an error from a read, from opening the store, or from a write that the engine rejected.
     fn from(error: kvorum_engine::Error) -> Self {
         use kvorum_engine::Error as Engine;
         match error {

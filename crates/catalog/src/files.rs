@@ -1,4 +1,4 @@
-//! Files, over the engine's file system: what backup and restore need of them.
+//! File helpers for backup and restore, built on the engine's file system abstraction.
 
 use crate::error::{Error, Result};
 use kvorum_engine::fs::{DirEntry, File, Fs};
@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Bytes read, hashed, sent and written at once.
+/// The size of the chunks in which files are read, hashed, sent and written.
 pub const PIECE_BYTES: usize = 256 << 10;
 
-/// The hash of a file, taken as its bytes come: XXH3, 128 bits, as the engine's manifest keeps it of tables and blob files.
+/// An incremental file hasher. It computes 128-bit XXH3, the hash that the engine's manifest records for
+/// tables and blob files.
 #[derive(Default)]
 pub struct Hasher(Box<Xxh3>);
 
 impl Hasher {
-    /// The hash of no bytes.
+    /// Creates a hasher with no input.
     pub fn new() -> Hasher {
         Hasher(Box::new(Xxh3::new()))
     }
@@ -25,29 +26,29 @@ impl Hasher {
         self.0.update(bytes);
     }
 
-    /// The hash of all bytes so far.
+    /// Returns the hash of all bytes added so far.
     pub fn finish(&self) -> u128 {
         self.0.digest128()
     }
 }
 
-/// The system refused something.
+/// Returns the error for an I/O operation that failed.
 pub fn failed(action: &'static str, path: &Path, error: io::Error) -> Error {
     kvorum_engine::Error::Io { action, path: path.to_owned(), source: Arc::new(error) }.into()
 }
 
-/// Bytes are not what they should be.
+/// Returns the error for a file with unexpected contents.
 pub fn damaged(path: &Path, offset: u64, expected: impl Into<String>, found: impl Into<String>) -> Error {
     let (path, expected, found) = (path.to_owned(), expected.into(), found.into());
     kvorum_engine::Error::Damaged { path, offset, expected, found }.into()
 }
 
-/// `root/name`, where `name` has slashes between its parts on every system.
+/// Returns `root/name`. The components of `name` are separated by slashes on every platform.
 pub fn join(root: &Path, name: &str) -> PathBuf {
     name.split('/').fold(root.to_owned(), |path, part| path.join(part))
 }
 
-/// What is in a folder; nothing if there is none.
+/// Lists a directory. Returns an empty list if it does not exist.
 pub fn list(fs: &dyn Fs, dir: &Path) -> Result<Vec<DirEntry>> {
     if !fs.exists(dir).map_err(|error| failed("look for", dir, error))? {
         return Ok(Vec::new());
@@ -55,7 +56,7 @@ pub fn list(fs: &dyn Fs, dir: &Path) -> Result<Vec<DirEntry>> {
     fs.list(dir).map_err(|error| failed("list", dir, error))
 }
 
-/// Reads a file piece by piece from its start; answers its length.
+/// Reads a whole file in chunks and passes them to `each`. Returns the file's length.
 pub fn read_pieces(fs: &dyn Fs, path: &Path, each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<u64> {
     let file = fs.open(path, false).map_err(|error| failed("open", path, error))?;
     let mut buffer = vec![0; PIECE_BYTES];
@@ -71,7 +72,7 @@ pub fn read_pieces(fs: &dyn Fs, path: &Path, each: &mut dyn FnMut(&[u8]) -> Resu
     }
 }
 
-/// Length and hash of a file.
+/// Returns the length and hash of a file.
 pub fn hash_file(fs: &dyn Fs, path: &Path) -> Result<(u64, u128)> {
     let mut hasher = Hasher::new();
     let bytes = read_pieces(fs, path, &mut |piece| {
@@ -81,21 +82,21 @@ pub fn hash_file(fs: &dyn Fs, path: &Path) -> Result<(u64, u128)> {
     Ok((bytes, hasher.finish()))
 }
 
-/// Writes a new file, durable but for its name.
+/// Writes and syncs a new file. Its directory entry is not synced.
 pub fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<()> {
     let mut output = Output::create(fs, path)?;
     output.write(bytes)?;
     output.finish()
 }
 
-/// Copies a file, durably but for its name.
+/// Copies a file and syncs the copy. Its directory entry is not synced.
 pub fn copy(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     let mut output = Output::create(fs, to)?;
     read_pieces(fs, from, &mut |piece| output.write(piece))?;
     output.finish()
 }
 
-/// A new file that is written from its start.
+/// A new file that is written sequentially.
 pub struct Output<'p> {
     file: Arc<dyn File>,
     path: &'p Path,
@@ -103,7 +104,7 @@ pub struct Output<'p> {
 }
 
 impl<'p> Output<'p> {
-    /// Makes the file, and its folder if that is missing.
+    /// Creates the file, and its directory if that is missing.
     pub fn create(fs: &dyn Fs, path: &'p Path) -> Result<Output<'p>> {
         if let Some(parent) = path.parent() {
             fs.create_dir_all(parent).map_err(|error| failed("create", parent, error))?;
@@ -112,20 +113,20 @@ impl<'p> Output<'p> {
         Ok(Output { file, path, offset: 0 })
     }
 
-    /// Adds bytes to the end.
+    /// Appends bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.file.write_at(bytes, self.offset).map_err(|error| failed("write", self.path, error))?;
         self.offset += bytes.len() as u64;
         Ok(())
     }
 
-    /// Makes its bytes durable.
+    /// Syncs the file's contents.
     pub fn finish(self) -> Result<()> {
         self.file.sync().map_err(|error| failed("sync", self.path, error))
     }
 }
 
-/// Makes a folder and the missing ones above it, durably.
+/// Durably creates a directory and any missing ancestors.
 pub fn create_durably(fs: &dyn Fs, dir: &Path) -> Result<()> {
     let parent = parent_of(dir);
     if !fs.exists(&parent).map_err(|error| failed("look for", &parent, error))? {
@@ -135,13 +136,13 @@ pub fn create_durably(fs: &dyn Fs, dir: &Path) -> Result<()> {
     fs.sync_dir(&parent).map_err(|error| failed("sync", &parent, error))
 }
 
-/// The folder above; that of the process for a bare name.
+/// Returns the parent directory, or the current directory for a bare name.
 pub fn parent_of(path: &Path) -> PathBuf {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.map_or_else(|| PathBuf::from("."), Path::to_owned)
 }
 
-/// Makes the names in a folder and in all folders below durable.
+/// Syncs a directory and all of its subdirectories.
 pub fn sync_tree(fs: &dyn Fs, dir: &Path) -> Result<()> {
     for entry in list(fs, dir)?.into_iter().filter(|entry| entry.is_dir) {
         sync_tree(fs, &dir.join(entry.name))?;
@@ -149,7 +150,7 @@ pub fn sync_tree(fs: &dyn Fs, dir: &Path) -> Result<()> {
     fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
 }
 
-/// Removes a folder with all that is in it; no error if there is none.
+/// Removes a directory recursively. Succeeds if it does not exist.
 pub fn remove_all(fs: &dyn Fs, dir: &Path) -> Result<()> {
     if !fs.exists(dir).map_err(|error| failed("look for", dir, error))? {
         return Ok(());
@@ -165,7 +166,7 @@ pub fn remove_all(fs: &dyn Fs, dir: &Path) -> Result<()> {
     fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
 }
 
-/// As [`remove_all`], where the work is done and only tidiness is at stake.
+/// Like [`remove_all`], but only logs a failure. Used for cleanup after the work is done.
 pub fn remove_quietly(fs: &dyn Fs, dir: &Path) {
     if let Err(error) = remove_all(fs, dir) {
         tracing::warn!("{} is left over and may be deleted: {error}", dir.display());

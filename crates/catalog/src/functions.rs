@@ -1,34 +1,36 @@
-//! Libraries of functions, for `FUNCTION` and `FCALL`: those of a store or a cluster, and how changes act on them. What a library registers was found out
-//! before it comes here: nothing here runs Lua, so all nodes come to the same.
+//! The function libraries of a store or cluster, for `FUNCTION` and `FCALL`, and the changes that apply to
+//! them. The functions that a library registers are determined beforehand. This module runs no Lua, so all
+//! nodes reach the same state.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What all libraries may have together, in bytes: their texts, names and descriptions, and [`ENTRY_BYTES`] for each library and function.
+/// The maximum total size of all libraries, in bytes: their source code, names and descriptions, plus
+/// [`ENTRY_BYTES`] for each library and function.
 pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 
-/// What a library or a function counts beside its texts.
+/// The fixed overhead charged for each library and function.
 pub const ENTRY_BYTES: usize = 64;
 
 /// A function that a library has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionRow {
-    /// By which `FCALL` calls it, in whatever case: no two libraries have the same.
+    /// The name used by `FCALL`. It is case-insensitive and unique across libraries.
     pub name: String,
-    /// What the library says about it.
+    /// The description given by the library.
     pub description: Option<String>,
-    /// What it may do, in the words of `redis.register_function`.
+    /// The flags passed to `redis.register_function`.
     pub flags: Vec<String>,
 }
 
 /// A library.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LibraryRow {
-    /// Its whole text, with the line that names it.
+    /// The full source code, including the line that names the library.
     #[serde(with = "any_bytes")]
     pub text: Bytes,
-    /// What it registers when it is loaded.
+    /// The functions that the library registers when it is loaded.
     pub functions: Vec<FunctionRow>,
 }
 
@@ -44,56 +46,58 @@ impl LibraryRow {
 /// All libraries, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Libraries {
-    /// Rises with every change. Of two states of one cluster, the one with the higher version is newer.
+    /// Increases with every change. Of two states of the same cluster, the one with the higher version is
+    /// newer.
     pub version: u64,
     /// The libraries.
     pub rows: BTreeMap<String, LibraryRow>,
 }
 
-/// A change of the libraries.
+/// A change to the libraries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FunctionsChange {
-    /// One more library, or another one in place of that of the same name.
+    /// Adds a library, or replaces the library of the same name.
     Load {
-        /// Its name.
+        /// The library's name.
         name: String,
-        /// What is loaded.
+        /// The library to load.
         library: LibraryRow,
-        /// Whether there may be one of this name.
+        /// Whether an existing library of this name may be replaced.
         replaces: bool,
     },
-    /// The library of this name goes.
+    /// Deletes a library.
     Delete {
-        /// The name.
+        /// The library's name.
         name: String,
     },
-    /// All go.
+    /// Deletes all libraries.
     Flush,
-    /// Those that a store had before it founded a cluster, unless the cluster has had others.
+    /// Installs the libraries that a store had before it founded a cluster. Ignored if the cluster's
+    /// libraries have ever changed.
     Found(Libraries),
-    /// Several libraries at once: all or none.
+    /// Loads several libraries atomically.
     Restore {
-        /// By name.
+        /// The libraries, by name.
         libraries: BTreeMap<String, LibraryRow>,
-        /// What becomes of those that there are.
+        /// How existing libraries are treated.
         policy: RestorePolicy,
     },
 }
 
-/// What `FUNCTION RESTORE` does with the libraries that there are.
+/// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestorePolicy {
-    /// They go.
+    /// Deletes all existing libraries.
     Flush,
-    /// They stay: none may have the name of a restored one.
+    /// Keeps existing libraries, and fails if one has the name of a restored library.
     #[default]
     Append,
-    /// Those go that have the name of a restored one.
+    /// Replaces existing libraries that have the name of a restored library.
     Replace,
 }
 
 impl Libraries {
-    /// Applies a change: it happens as a whole or not at all. The errors are Redis' sentences.
+    /// Applies a change atomically. The error messages match those of Redis.
     pub fn apply(&mut self, change: &FunctionsChange) -> Result<(), String> {
         if let FunctionsChange::Found(libraries) = change {
             if self.is_untouched() {
@@ -114,7 +118,8 @@ impl Libraries {
             }
             FunctionsChange::Flush | FunctionsChange::Found(_) => {}
             FunctionsChange::Restore { libraries, policy } => {
-                // All that are replaced go before the first new one comes: their functions may have changed places.
+                // Remove all replaced libraries before adding any, because a function may have moved from one
+                // library to another.
                 if *policy == RestorePolicy::Replace {
                     rows.retain(|name, _| !libraries.contains_key(name));
                 }
@@ -134,18 +139,18 @@ impl Libraries {
         Ok(())
     }
 
-    /// Whether there never was any.
+    /// Returns whether the libraries have never been changed.
     pub fn is_untouched(&self) -> bool {
         self.version == 0
     }
 
-    /// As it stands in the store and in backups.
+    /// Encodes the libraries in the format used in the store and in backups.
     pub fn encode(&self) -> Vec<u8> {
-        // Strings, numbers and lists: nothing that JSON could refuse.
+        // Serializing strings, numbers and lists to JSON cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// Fails with what is wrong.
+    /// Decodes the output of `encode`. The error describes what is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Libraries, String> {
         serde_json::from_slice(bytes).map_err(|error| error.to_string())
     }
@@ -172,7 +177,8 @@ fn add(
     Ok(())
 }
 
-/// Bytes as a string of as many characters: a text in ASCII stays readable, and any other comes back.
+/// Serializes bytes as a string with one character per byte, so that ASCII stays readable and arbitrary bytes
+/// round-trip.
 mod any_bytes {
     use bytes::Bytes;
     use serde::de::Error;
@@ -233,7 +239,7 @@ mod tests {
         assert_eq!(all.apply(&delete).unwrap_err(), "Library not found");
         let error = all.apply(&restore(&[("c", &["x"]), ("d", &["g"])], RestorePolicy::Append)).unwrap_err();
         assert_eq!((error.as_str(), names(&all).as_str()), ("Function g already exists", "a:f,h b:g"));
-        // Their functions change places.
+        // The functions move between the libraries.
         all.apply(&restore(&[("a", &["g"]), ("b", &["f"])], RestorePolicy::Replace)).unwrap();
         assert_eq!(names(&all), "a:g b:f");
         all.apply(&restore(&[("z", &["g"])], RestorePolicy::Flush)).unwrap();

@@ -1,4 +1,5 @@
-//! The keys of a shard's tree: a kind byte, then the raw key, so that ranges come in key order. And the names of the trees.
+//! The key layout of a shard's tree, and the names of trees. A tree key is a kind byte followed by the raw
+//! key, so that range scans return keys in order.
 
 use crate::error::Result;
 use crate::namespace::NamespaceId;
@@ -10,33 +11,36 @@ use std::ops::Bound;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum KeyKind {
-    /// A key of a user.
+    /// A user key.
     User = 0x10,
     /// An element of a large collection.
     Element = 0x20,
-    /// Which key the elements of an incarnation belong to.
+    /// Maps an incarnation of a collection to the key that owns its elements.
     Owner = 0x21,
-    /// That elements are garbage.
+    /// Marks elements as garbage.
     Purge = 0x22,
-    /// The id of a request that may be sent again.
+    /// The id of a request that may be retried.
     Request = 0x30,
-    /// What was written at the same time as the entry of a user's key, and lost.
+    /// Values of a user key that lost against a concurrent write.
     Sibling = 0x40,
 }
 
-/// About how many user keys a tree has, older versions and tombstones counted in.
+/// Estimates the number of user keys in a tree, including older versions and tombstones.
 pub fn keys_estimate(tree: &Tree) -> u64 {
     tree.entries_with(KeyKind::User as u8)
 }
 
-/// The purge markers of large collections, for the settings of a store: they are in the trees of shards ([`tree_name`]).
+/// The store setting that describes the purge markers of large collections. The markers are in the trees of
+/// shards ([`tree_name`]).
 pub const PURGE_KEYS: PurgeKeys =
     PurgeKeys { marker: KeyKind::Purge as u8, covered: KeyKind::Element as u8, trees: "n" };
 
-/// Each kind of elements of each large collection is scanned by itself: their keys begin with kind 1 · incarnation 10 · space 1.
+/// Each kind of element of each large collection is scanned separately, so it forms a section. The prefix
+/// consists of the kind (1 byte), the incarnation (10) and the space (1).
 const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
 
-/// The engine's defaults with the key layout above. Every store of a node is opened from these, in tests too.
+/// Returns the engine's default settings with the key layout above. Every store of a node is opened with
+/// settings derived from these, in tests too.
 pub fn store_settings() -> Settings {
     let mut settings = Settings::default();
     settings.purge = Some(PURGE_KEYS);
@@ -47,10 +51,10 @@ pub fn store_settings() -> Settings {
 /// Keys up to this length are built on the stack.
 const STACK_KEY_BYTES: usize = 63;
 
-/// Longest user key: the engine's limit less the kind byte.
+/// The maximum length of a user key: the engine's limit minus the kind byte.
 pub const USER_KEY_BYTES_MAX: usize = kvorum_engine::KEY_BYTES_MAX - 1;
 
-/// Calls `then` with the tree key of a user's key.
+/// Calls `then` with the tree key for a user key.
 pub fn with_user_key<R>(key: &[u8], then: impl FnOnce(&[u8]) -> R) -> R {
     let mut stack = [0; STACK_KEY_BYTES + 1];
     if let Some(space) = stack.get_mut(..=key.len())
@@ -63,7 +67,7 @@ pub fn with_user_key<R>(key: &[u8], then: impl FnOnce(&[u8]) -> R) -> R {
     then(&user_key(key))
 }
 
-/// The tree key of a user's key.
+/// Returns the tree key for a user key.
 pub fn user_key(key: &[u8]) -> Vec<u8> {
     let mut tree_key = Vec::with_capacity(key.len() + 1);
     tree_key.push(KeyKind::User as u8);
@@ -71,12 +75,13 @@ pub fn user_key(key: &[u8]) -> Vec<u8> {
     tree_key
 }
 
-/// The tree key of what lost against the entry of a user's key.
+/// Returns the tree key under which the siblings of a user key are stored.
 pub fn sibling_key(key: &[u8]) -> Vec<u8> {
     [&[KeyKind::Sibling as u8], key].concat()
 }
 
-/// The bound of siblings' keys where `bound` is one of user keys; `is_low`: where they begin, if it bounds nothing.
+/// Converts a bound on the tree keys of user keys to the matching bound on sibling keys. An unbounded `bound`
+/// becomes the start of the sibling keys if `is_low`, and their end otherwise.
 pub fn sibling_bound(bound: Bound<&[u8]>, is_low: bool) -> Bound<Vec<u8>> {
     let of_sibling = |key: &[u8]| {
         let (kind, rest) = key.split_first().unwrap_or((&(KeyKind::User as u8), &[]));
@@ -92,36 +97,36 @@ pub fn sibling_bound(bound: Bound<&[u8]>, is_low: bool) -> Bound<Vec<u8>> {
     }
 }
 
-/// The first tree key behind all keys of users.
+/// The first tree key after all user keys.
 pub const USER_KEYS_END: &[u8] = &[KeyKind::User as u8 + 1];
 
-/// The tree of a shard.
+/// Returns the name of a shard's tree.
 pub fn tree_name(shard: ShardId) -> String {
     format!("n{}/s{}", shard.namespace, shard.index)
 }
 
-/// The shard whose tree has this name; `None`: it belongs to none.
+/// Returns the shard whose tree has this name, or `None` if the tree is not a shard's.
 pub fn shard_of_tree(name: &str) -> Option<ShardId> {
     let (namespace, index) = name.strip_prefix('n')?.split_once("/s")?;
     Some(ShardId { namespace: namespace.parse().ok()?, index: index.parse().ok()? })
 }
 
-/// The tree of the log and the state of the control plane.
+/// The tree that holds the control plane's log and state.
 pub const CONTROL_TREE: &str = "control";
 
-/// The tree of hints: writes that wait for replicas which were not there.
+/// The tree that holds hints: writes waiting for replicas that were unreachable.
 pub const HINTS_TREE: &str = "hints";
 
-/// The tree of the state of the store itself.
+/// The tree that holds the store's own metadata.
 pub const SYSTEM_TREE: &str = "sys";
 
-/// The shard of a user's key: the hash slots are cut evenly.
+/// Returns the shard of a user key. Hash slots are divided evenly among shards.
 pub fn shard_of(namespace: NamespaceId, key: &[u8]) -> ShardId {
     ShardId::of_slot(namespace, kvorum_model::slot(key))
 }
 
-/// The user keys of a tree that begin with `prefix` and follow `after`, in order, without values in
-/// blob files.
+/// Iterates in order over the user keys that start with `prefix` and sort after `after`. Values in blob files
+/// are not read.
 pub fn range(
     tree: &Tree,
     prefix: &[u8],
@@ -136,7 +141,7 @@ pub fn range(
     Ok(tree.range(bounds, &View::newest().of(snapshot), Direction::Forward)?.keys_only())
 }
 
-/// The first key behind all that begin with this; none if nothing is behind them.
+/// Returns the first key after all keys that start with `prefix`, or `None` if there is no such key.
 pub fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut key = prefix.to_vec();
     while let Some(last) = key.pop() {

@@ -1,5 +1,5 @@
-//! What all parts of a node agree on: ids of shards and namespaces, the encoding of keys, the
-//! clocks, the system tree, and errors. A type is here if two other crates need it.
+//! Definitions shared by all parts of a node: shard and namespace ids, key encoding, clocks, the system tree
+//! and errors. A type belongs here if two other crates need it.
 #![forbid(unsafe_code)]
 
 pub mod boot_time;

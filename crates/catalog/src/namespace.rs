@@ -1,36 +1,37 @@
-//! What a namespace is: a mode, a number of shards, and the handle that the rest passes around.
+//! The identity of a namespace: its mode, its number of shards, and the handle used to refer to it.
 
 use serde::{Deserialize, Serialize};
 
-/// How a namespace is kept.
+/// The replication mode of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Mode {
-    /// One order of writes in each shard; the version is the op id of the shard's log. All data types.
+    /// Writes to a shard are totally ordered, and their versions are op ids of the shard's log. Supports all
+    /// data types.
     Strong,
-    /// No leader: the newest hybrid timestamp wins. Strings only.
+    /// Leaderless: the write with the newest hybrid timestamp wins. Supports only strings.
     Available,
 }
 
-/// Number of strong namespaces that are there from the start, and stay: the databases of `SELECT 0` to `SELECT 15`.
+/// The number of built-in strong namespaces, which always exist: the databases of `SELECT 0` to `SELECT 15`.
 pub const STRONG_NAMESPACES: u16 = 16;
 
-/// In a handle: the namespace has no number.
+/// Marks a handle whose namespace has no database number.
 const NO_NUMBER: u8 = u8::MAX;
 
-/// The id of the available namespace that is there from the start.
+/// The id of the built-in available namespace.
 const ENTITY: u16 = STRONG_NAMESPACES;
 
-/// Namespaces with ids below this are there from the start. Databases that were made anew have ids above.
+/// Namespaces with ids below this are built in. Recreated databases get higher ids.
 pub const BUILT_IN: u16 = ENTITY + 1;
 
-/// Shards of a namespace, unless it is made with another number.
+/// The default number of shards in a namespace.
 pub const SHARDS_DEFAULT: u16 = 16;
 
-/// Shards of a namespace at most.
+/// The maximum number of shards in a namespace.
 pub const SHARDS_MAX: u16 = 1024;
 
-/// A namespace of this node; from `Node::namespace`. Its number, mode and shards never change, so the handle has them
-/// with it: nothing is looked up to find the shard of a key.
+/// A handle to a namespace of this node, obtained from `Node::namespace`. A namespace's number, mode and
+/// shard count never change, so the handle carries them and finding a key's shard needs no lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NamespaceId {
     id: u16,
@@ -41,19 +42,20 @@ pub struct NamespaceId {
 }
 
 impl NamespaceId {
-    /// The namespace that a connection starts in, unless it was made anew.
+    /// The namespace that a connection starts in, unless database 0 has been recreated.
     pub const ZERO: NamespaceId = NamespaceId::new(0, Mode::Strong, SHARDS_DEFAULT);
 
     /// The available namespace of `/v0/entity`.
     pub const ENTITY: NamespaceId = NamespaceId::new(ENTITY, Mode::Available, SHARDS_DEFAULT);
 
-    /// Of the table of namespaces, which checks the number of shards.
+    /// Creates a handle. Intended for the namespace table, which validates the number of shards.
     pub const fn new(id: u16, mode: Mode, shards: u16) -> NamespaceId {
         let number = if id < STRONG_NAMESPACES { id as u8 } else { NO_NUMBER };
         NamespaceId { id, shards, mode, number }
     }
 
-    /// The same for the namespace of a name, which may be a database that was made anew.
+    /// Like `new`, but derives the database number from `name`, since the namespace may be a recreated
+    /// database.
     pub fn named(id: u16, name: &str, mode: Mode, shards: u16) -> NamespaceId {
         match database_number(name) {
             Some(number) => NamespaceId::database(number, id, shards),
@@ -61,65 +63,65 @@ impl NamespaceId {
         }
     }
 
-    /// The database with this number, which has this id now.
+    /// Creates the handle of database `number`, whose current id is `id`.
     pub const fn database(number: u16, id: u16, shards: u16) -> NamespaceId {
         NamespaceId { id, shards, mode: Mode::Strong, number: number as u8 }
     }
 
-    /// The namespace of `SELECT number` at the start; `None` beyond [`STRONG_NAMESPACES`].
+    /// Returns the initial namespace of `SELECT number`, or `None` beyond [`STRONG_NAMESPACES`].
     pub fn numbered(number: u16) -> Option<NamespaceId> {
         (number < STRONG_NAMESPACES).then_some(NamespaceId::new(number, Mode::Strong, SHARDS_DEFAULT))
     }
 
-    /// Its id: never another namespace's, also not once this one is dropped.
+    /// Returns the id. Ids are never reused, even after a namespace is dropped.
     pub fn id(self) -> u16 {
         self.id
     }
 
-    /// How it is kept.
+    /// Returns the replication mode.
     pub fn mode(self) -> Mode {
         self.mode
     }
 
-    /// Into how many shards its hash slots are cut.
+    /// Returns the number of shards that the hash slots are divided into.
     pub fn shards(self) -> u16 {
         self.shards
     }
 
-    /// The place of the shard that a key lies in.
+    /// Returns the index of the shard that contains `key`.
     pub fn index_of(self, key: &[u8]) -> u16 {
         crate::keys::shard_of(self, key).index
     }
 
-    /// The number for `SELECT`, `None` for a namespace that has only a name.
+    /// Returns the number for `SELECT`, or `None` for a namespace that has only a name.
     pub fn number(self) -> Option<u16> {
         (self.number != NO_NUMBER).then_some(u16::from(self.number))
     }
 
-    /// Whether its name is there from the start, and stays.
+    /// Returns whether the namespace has a built-in name, which always exists.
     pub fn is_built_in(self) -> bool {
         self.id < BUILT_IN || self.number != NO_NUMBER
     }
 }
 
-/// The number for `SELECT` of a namespace with this name; `None` for any other name.
+/// Returns the `SELECT` number that `name` denotes, or `None` if it is not the name of a numbered database.
 pub fn database_number(name: &str) -> Option<u16> {
     let number = name.parse::<u16>().ok().filter(|number| *number < STRONG_NAMESPACES)?;
-    // `05` and `+5` are no names of databases.
+    // `05` and `+5` are not database names.
     (number.to_string() == name).then_some(number)
 }
 
-/// The namespaces that are there from the start, in order.
+/// Returns the built-in namespaces, in order.
 pub(crate) fn built_in() -> impl Iterator<Item = NamespaceId> {
     numbered().chain([NamespaceId::ENTITY])
 }
 
-/// The namespaces of `SELECT` with a number, as they are at the start.
+/// Returns the numbered databases with their initial ids.
 pub fn numbered() -> impl Iterator<Item = NamespaceId> {
     (0..STRONG_NAMESPACES).map(|number| NamespaceId::new(number, Mode::Strong, SHARDS_DEFAULT))
 }
 
-/// The name of a namespace that is there from the start.
+/// Returns the name of a built-in namespace.
 pub(crate) fn built_in_name(id: NamespaceId, entity: &str) -> String {
     id.number().map_or_else(|| entity.to_owned(), |number| number.to_string())
 }

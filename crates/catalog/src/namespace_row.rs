@@ -1,4 +1,4 @@
-//! A namespace's row in the table of the store:
+//! The encoding of a row in the store's namespace table:
 //!
 //! ```text
 //! S | A   shards (u16)  name                                     a strong or available one with default settings
@@ -9,27 +9,27 @@
 use crate::namespace::Mode;
 use crate::settings::{NamespaceChange, NamespaceSettings};
 
-/// What the store knows of a namespace.
+/// The stored record of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Row {
-    /// It is there.
+    /// The namespace exists.
     Kept {
-        /// Its name.
+        /// The namespace's name.
         name: String,
-        /// Its settings.
+        /// The namespace's settings.
         settings: NamespaceSettings,
     },
-    /// It was dropped. Its trees may be there still.
+    /// The namespace was dropped. Its trees may not have been deleted yet.
     Dropped,
 }
 
 impl Row {
-    /// The row of a namespace that is there.
+    /// Creates the row of an existing namespace.
     pub fn kept(name: impl Into<String>, settings: NamespaceSettings) -> Row {
         Row::Kept { name: name.into(), settings }
     }
 
-    /// The row's bytes, as drawn above.
+    /// Encodes the row in the format shown in the module documentation.
     pub fn encode(&self) -> Vec<u8> {
         let Row::Kept { name, settings } = self else { return vec![b'D'] };
         let plain = NamespaceSettings { shards: settings.shards, ..NamespaceSettings::new(settings.mode) };
@@ -53,7 +53,7 @@ impl Row {
         row
     }
 
-    /// Fails with what was expected.
+    /// Decodes a row. The error names what was expected.
     pub fn decode(bytes: &[u8]) -> Result<Row, &'static str> {
         let (kind, rest) = bytes.split_first().ok_or("a namespace's kind")?;
         if *kind == b'D' {
@@ -107,7 +107,7 @@ mod tests {
             let bytes = row.encode();
             assert_eq!(Row::decode(&bytes).unwrap(), row);
             for cut in 0..bytes.len() {
-                // Whatever it is taken for, nothing panics.
+                // A truncated row may or may not decode, but must not cause a panic.
                 let _ = Row::decode(&bytes[..cut]);
             }
         }

@@ -1,6 +1,6 @@
-//! Op ids: the names of the items of a shard's log, and the versions of what they write.
+//! Op ids, which identify the items of a shard's log and serve as the versions of their writes.
 
-/// Bits of the serial; the epoch has the 24 above.
+/// The number of bits of the serial. The upper 24 bits hold the epoch.
 const SERIAL_BITS: u32 = 40;
 
 /// Highest epoch.
@@ -9,7 +9,8 @@ pub const EPOCH_MAX: u64 = (1 << (64 - SERIAL_BITS)) - 1;
 /// Highest serial within an epoch.
 pub const SERIAL_MAX: u64 = (1 << SERIAL_BITS) - 1;
 
-/// The op id of the item `serial` of `epoch`: later epochs are above all serials of earlier ones.
+/// Returns the op id of item `serial` in `epoch`. Op ids of later epochs are above all op ids of earlier
+/// ones.
 pub fn op_id(epoch: u64, serial: u64) -> u64 {
     debug_assert!(epoch <= EPOCH_MAX && serial <= SERIAL_MAX, "epoch {epoch}, serial {serial}");
     (epoch << SERIAL_BITS) | serial

@@ -1,40 +1,40 @@
-//! What can be wrong with a node or its cluster, as nodes tell each other and people.
+//! Health problems of a node or cluster, as reported to other nodes and to operators.
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// Something that is wrong, and what helps.
+/// A health problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// A stable word for programs: `read_only`, `node_unreachable`, …
+    /// A stable, machine-readable code, such as `read_only` or `node_unreachable`.
     pub code: Cow<'static, str>,
-    /// How bad it is.
+    /// The severity of the problem.
     pub severity: Severity,
-    /// The node that it is about; `None`: the one that says it, or the cluster.
+    /// The affected node. `None` means the reporting node or the whole cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// What is wrong, in a sentence for people.
+    /// A human-readable description.
     pub text: String,
-    /// What an operator can do.
+    /// The action that an operator can take.
     pub remedy: String,
-    /// Since when it holds, as far as is known, by the clock of the node that lists it.
+    /// The earliest known time of the problem, by the clock of the node that lists it.
     pub since: u64,
 }
 
-/// How bad a problem is. The worst is the greatest.
+/// The severity of a problem, ordered from least to most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", from = "String")]
 pub enum Severity {
-    /// All is served; one more fault, or time, may change that.
+    /// All requests are served, but another fault or the passage of time may change that.
     Warning,
-    /// Some keys can't be read or written, or something that was promised does not hold.
+    /// Some keys cannot be read or written, or a guarantee does not hold.
     Error,
-    /// This node serves no reads or no writes: it is not ready.
+    /// The node cannot serve reads or cannot serve writes, and so is not ready.
     Critical,
 }
 
 impl From<String> for Severity {
-    /// A word of a later release counts as an error.
+    /// Treats an unknown severity, as from a later release, as an error.
     fn from(word: String) -> Severity {
         match word.as_str() {
             "warning" => Severity::Warning,
@@ -45,7 +45,7 @@ impl From<String> for Severity {
 }
 
 impl Severity {
-    /// As it is written.
+    /// Returns the name of the severity.
     pub fn word(self) -> &'static str {
         match self {
             Severity::Warning => "warning",
@@ -56,7 +56,7 @@ impl Severity {
 }
 
 impl Problem {
-    /// Whether the node that lists it serves no reads or no writes because of it.
+    /// Returns whether this problem prevents the node that lists it from serving reads or writes.
     pub fn is_unready(&self) -> bool {
         self.severity == Severity::Critical && self.node.is_none()
     }

@@ -1,11 +1,13 @@
-//! A random key of a tree: the next one behind a random place between its first key and its last.
+//! Picks a random key from a tree, by taking the next key after a random position between its first and last
+//! keys.
 
 use crate::error::Result;
 use crate::keys::{USER_KEYS_END, range, user_key};
 use bytes::Bytes;
 use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
 
-/// A key for which `exists` answers true; none if there is none. Blocks: for long only where many keys in a row have expired.
+/// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks, but for long
+/// only if many consecutive keys have expired.
 pub fn random_key(
     tree: &Tree,
     snapshot: &Snapshot,
@@ -25,7 +27,7 @@ pub fn random_key(
     Ok(None)
 }
 
-/// Where to look from; none if the tree has no keys.
+/// Returns a random position to start the search from, or `None` if the tree has no keys.
 fn random_place(tree: &Tree, snapshot: &Snapshot, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
     let (view, first) = (View::newest().of(snapshot), user_key(b""));
     let at_end = |direction| -> Result<Option<Bytes>> {
@@ -48,7 +50,7 @@ fn random_place(tree: &Tree, snapshot: &Snapshot, dice: &mut fastrand::Rng) -> R
     Ok(Some(index))
 }
 
-/// Where to begin with things of these weights: with one at random, each as likely as it is heavy.
+/// Returns a random index into `weights`, with a probability proportional to its weight.
 pub fn weighted_start(weights: &[u64], dice: &mut fastrand::Rng) -> usize {
     let total: u64 = weights.iter().sum();
     let mut rest = dice.u64(..total.max(1));

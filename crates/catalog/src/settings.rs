@@ -1,4 +1,5 @@
-//! What can be told of a namespace, as data and as text: RESP, HTTP, the command line and the store's own table use the same words.
+//! Namespace settings and their text form. RESP, HTTP, the command line and the store's namespace table all
+//! use the same names and values.
 
 use crate::error::{Error, Result};
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
@@ -7,24 +8,25 @@ use kvorum_engine::Durability;
 use kvorum_model::EventClasses;
 use serde::{Deserialize, Serialize};
 
-/// Namespaces of a node at most.
+/// The maximum number of namespaces on a node.
 pub const NAMESPACES_MAX: usize = 1024;
 
-/// Shards of all namespaces together at most: each is a tree, and some need a second one while they are moved.
+/// The maximum number of shards across all namespaces. Each shard is a tree, and some need a second tree
+/// while they are moved.
 pub const SHARDS_IN_ALL_MAX: u32 = 24_576;
 
-/// Copies of each key at most.
+/// The maximum replication factor.
 pub const REPLICATION_MAX: u8 = 7;
 
-/// For how long a deleted entry of an available namespace keeps its tombstone: ten days.
+/// The default tombstone grace period of an available namespace: ten days.
 const GRACE_DEFAULT_MS: u64 = 10 * DAY_MS;
 
-/// Longest history and grace: ten years.
+/// The maximum of the `history` and `grace` settings: ten years.
 const TIME_MAX_MS: u64 = 3650 * DAY_MS;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// What becomes of a write that lost against a concurrent one, in an available namespace.
+/// How an available namespace treats a write that lost against a concurrent one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Conflicts {
     /// The newest wins, the others are counted.
@@ -34,30 +36,33 @@ pub enum Conflicts {
     Keep,
 }
 
-/// Settings of a namespace. Mode and shards are chosen when it is made; the rest can be changed.
+/// The settings of a namespace. The mode and the number of shards are fixed at creation; the others can be
+/// changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceSettings {
-    /// How it is kept.
+    /// The replication mode.
     pub mode: Mode,
-    /// Into how many shards its hash slots are cut.
+    /// The number of shards that the hash slots are divided into.
     pub shards: u16,
-    /// Copies of each key. `None`: three, or as many as there are nodes.
+    /// The replication factor. `None` means three, or the number of nodes if there are fewer.
     pub replication: Option<u8>,
-    /// What a write survives at least before it is acknowledged. `None`: what the node is set to.
+    /// The minimum durability of an acknowledged write. `None` means the node's setting.
     #[serde(with = "durability_as_word")]
     pub durability: Option<Durability>,
-    /// Strong: for how long versions that were overwritten are kept, in milliseconds, so that a member that was away can be told the difference.
+    /// Strong namespaces only: how long overwritten versions are retained, in milliseconds, so that a replica
+    /// that was offline can catch up incrementally.
     pub history_ms: u64,
-    /// Available: for how long a tombstone is kept, in milliseconds.
+    /// Available namespaces only: how long a tombstone is retained, in milliseconds.
     pub grace_ms: u64,
-    /// Strong: who answers reads of connections that did not choose.
+    /// Strong namespaces only: the read mode of connections that have not chosen one.
     pub read: ReadMode,
-    /// Available: what becomes of a concurrent write that lost.
+    /// Available namespaces only: how a write that lost against a concurrent one is treated.
     pub conflicts: Conflicts,
-    /// Strong: which events are told of its keys. Databases with a number also tell those that are set for number 0.
+    /// Strong namespaces only: the keyspace events to publish. Numbered databases also publish the events
+    /// enabled for database 0.
     #[serde(default, with = "events_as_letters", skip_serializing_if = "events_as_letters::is_none")]
     pub events: EventClasses,
-    /// How large one copy of its data may become on disk, in bytes. `None`: as large as the disk.
+    /// The maximum disk size of one copy of the data, in bytes. `None` means that only the disk limits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
 }
@@ -79,7 +84,7 @@ pub enum NamespaceChange {
 }
 
 impl NamespaceSettings {
-    /// The defaults of a mode.
+    /// Returns the default settings for `mode`.
     pub fn new(mode: Mode) -> NamespaceSettings {
         NamespaceSettings {
             mode,
@@ -95,10 +100,10 @@ impl NamespaceSettings {
         }
     }
 
-    /// The defaults with these changes; the mode is strong unless one of them says otherwise.
+    /// Returns the default settings with `changes` applied. The mode is strong unless a change sets it.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for settings that do not go together.
+    /// [`Error::Invalid`] if the settings are incompatible.
     pub fn made_of(changes: &[NamespaceChange]) -> Result<NamespaceSettings> {
         let mode = changes.iter().rev().find_map(|change| match change {
             NamespaceChange::Mode(mode) => Some(*mode),
@@ -115,10 +120,11 @@ impl NamespaceSettings {
         Ok(settings)
     }
 
-    /// These settings with changes.
+    /// Returns a copy of these settings with `changes` applied.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for another mode or number of shards, and for settings that do not go together.
+    /// [`Error::Invalid`] if the mode or the number of shards would change, or if the settings are
+    /// incompatible.
     pub fn with(&self, changes: &[NamespaceChange]) -> Result<NamespaceSettings> {
         let mut settings = self.clone();
         for change in changes {
@@ -150,7 +156,7 @@ impl NamespaceSettings {
         }
     }
 
-    /// Fails for values beyond their limits, and for settings that the mode has not.
+    /// Fails if a value is out of range or a setting does not apply to the mode.
     pub fn check(&self) -> Result<()> {
         let invalid = |text: String| Err(Error::Invalid(text));
         if self.shards == 0 || self.shards > SHARDS_MAX {
@@ -173,7 +179,7 @@ impl NamespaceSettings {
         }
     }
 
-    /// Words and values, those that the mode has.
+    /// Returns the settings that apply to the mode, as pairs of name and value.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let copies = self.replication.map_or_else(|| "default".to_owned(), |copies| copies.to_string());
         let durability = self.durability.map_or("default", durability_word);
@@ -203,10 +209,10 @@ impl NamespaceSettings {
 }
 
 impl NamespaceChange {
-    /// The change that a word and a value ask for.
+    /// Parses the name and value of a setting.
     ///
     /// # Errors
-    /// [`Error::Invalid`] naming what there is.
+    /// [`Error::Invalid`], with a message that lists the valid names or values.
     pub fn parse(word: &str, value: &str) -> Result<NamespaceChange> {
         let value = value.trim();
         let default = value.eq_ignore_ascii_case("default");
@@ -257,7 +263,7 @@ fn only(setting: &str, mode: &str) -> String {
     format!("only {mode} namespaces have the setting {setting}")
 }
 
-/// The word of a mode.
+/// Returns the name of a mode.
 pub(crate) fn mode_word(mode: Mode) -> &'static str {
     match mode {
         Mode::Strong => "strong",
@@ -285,7 +291,7 @@ fn duration_text(ms: u64) -> String {
     unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", ms / unit))
 }
 
-/// Milliseconds of a time with its unit; only 0 goes without one.
+/// Parses a duration into milliseconds. A unit is required, except for 0.
 fn duration_ms(text: &str) -> Option<u64> {
     if text == "0" {
         return Some(0);
@@ -299,16 +305,16 @@ fn duration_ms(text: &str) -> Option<u64> {
 /// Units of size, largest first.
 const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// Smallest limit of a namespace: each of its shards takes some memory, whatever is in it.
+/// The smallest allowed `max-size`. Each shard uses some memory even when it is empty.
 const BYTES_MAX_LEAST: u64 = 1 << 20;
 
-/// A size with the largest unit that it has a whole number of.
+/// Formats a size in the largest unit that divides it evenly.
 pub fn size_text(bytes: u64) -> String {
     let unit = SIZES.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
     unit.map_or_else(|| bytes.to_string(), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
-/// The bytes of a size; without a unit it is a number of them.
+/// Parses a size into bytes. A number without a unit is in bytes.
 fn size_bytes(text: &str) -> Option<u64> {
     let digits = text.find(|byte: char| !byte.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits)?;
@@ -317,7 +323,7 @@ fn size_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= BYTES_MAX_LEAST)
 }
 
-/// Whether a namespace can be called so.
+/// Checks that `name` is a valid namespace name.
 pub fn check_name(name: &str) -> Result<()> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let fits = (1..=64).contains(&name.len())

@@ -1,35 +1,35 @@
-//! What names a shard, and which hash slots lie in it.
+//! Shard ids, and the mapping from hash slots to shards.
 
 use crate::namespace::NamespaceId;
 use serde::{Deserialize, Serialize};
 
-/// A shard: the id of the namespace and the place in it.
+/// Identifies a shard by its namespace and its index in that namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ShardId {
     /// The namespace's id.
     pub namespace: u16,
-    /// The place in it.
+    /// The index of the shard in its namespace.
     #[serde(rename = "place")]
     pub index: u16,
 }
 
-/// Hash slots of a namespace, as Redis Cluster has them.
+/// The number of hash slots in a namespace, the same as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
 impl ShardId {
-    /// The shard with this place in a namespace.
+    /// Returns the shard at `index` in a namespace.
     pub fn of(namespace: NamespaceId, index: u16) -> ShardId {
         debug_assert!(index < namespace.shards(), "shard {index}");
         ShardId { namespace: namespace.id(), index }
     }
 
-    /// The shard that a hash slot lies in.
+    /// Returns the shard that contains a hash slot.
     pub fn of_slot(namespace: NamespaceId, slot: u16) -> ShardId {
         let index = u32::from(slot) * u32::from(namespace.shards()) / u32::from(SLOTS);
         ShardId { namespace: namespace.id(), index: index as u16 }
     }
 
-    /// All shards of a namespace, in order.
+    /// Returns all shards of a namespace, in order.
     pub fn all_of(namespace: NamespaceId) -> impl Iterator<Item = ShardId> + Clone {
         (0..namespace.shards()).map(move |index| ShardId { namespace: namespace.id(), index })
     }

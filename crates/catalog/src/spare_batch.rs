@@ -1,26 +1,26 @@
-//! The batch that a thread uses again and again: a new one would grow four buffers for each write.
+//! A reusable per-thread write batch. A new batch would have to grow four buffers for each write.
 
 use kvorum_engine::Batch;
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 
-/// The memory of a larger batch is not kept.
+/// The buffers of a batch larger than this are freed instead of reused.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     static SPARE: Cell<Option<Batch>> = const { Cell::new(None) };
 }
 
-/// A batch whose memory stays with the thread when it is dropped.
+/// A batch that returns its buffers to the current thread when it is dropped.
 pub struct SpareBatch(Batch);
 
 impl SpareBatch {
-    /// An empty batch.
+    /// Returns an empty batch, reusing the thread's spare one if it is available.
     pub fn take() -> SpareBatch {
         SpareBatch(SPARE.take().unwrap_or_default())
     }
 
-    /// Empties it.
+    /// Empties the batch.
     pub fn reset(&mut self) {
         if self.0.bytes() <= KEPT_BYTES_MAX { self.0.reset() } else { self.0 = Batch::new() }
     }
@@ -29,7 +29,7 @@ impl SpareBatch {
 impl Drop for SpareBatch {
     fn drop(&mut self) {
         self.reset();
-        // A thread that ends keeps nothing.
+        // This fails if the thread is exiting, in which case the batch is simply freed.
         let _ = SPARE.try_with(|spare| spare.set(Some(std::mem::take(&mut self.0))));
     }
 }

@@ -1,34 +1,37 @@
-//! Whether the wall clock can be believed with what can't be undone: compaction drops what has expired only by a time at which a clock arrived by
-//! going, not by being set. Of several nodes more than half must have such clocks, and those must agree.
+//! Decides whether the wall clock can be trusted for irreversible actions. Compaction drops expired data only
+//! if the wall clock has advanced past the expiry time without being stepped. In a cluster, a majority of
+//! nodes must have such steady clocks, and those clocks must agree.
 
 use serde::{Deserialize, Serialize};
 
-/// For this long the wall clock must have advanced like the boot clock, which can't be set.
+/// How long the wall clock must have advanced in step with the boot clock, which cannot be set, to count as
+/// steady.
 const AGREED_FOR_MS: u64 = 3_600_000;
 
-/// A clock that is slewed runs faster or slower by one part in so many at most.
+/// A slewed clock runs fast or slow by at most one part in this number.
 const SLEW_PART: u64 = 1000;
 
-/// What is dropped expired so long ago: clocks that are good may differ, and be slewed.
+/// Data is dropped only this long after it expired, because correct clocks may differ and be slewed.
 const MARGIN_MS: u64 = 60_000;
 
-/// Both clocks at one moment, in milliseconds.
+/// A simultaneous reading of the boot clock and the wall clock, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
-    /// Since the machine was started.
+    /// The time since boot.
     pub boot_ms: u64,
-    /// Since 1970.
+    /// The time since 1970.
     pub unix_ms: u64,
 }
 
 impl Reading {
-    /// The Unix time at which, by the wall clock, the machine was started. Constant until the clock
-    /// is set.
+    /// Returns the Unix time of the machine's boot according to the wall clock. It is constant until the
+    /// clock is stepped.
     pub fn origin_ms(self) -> u64 {
         self.unix_ms.saturating_sub(self.boot_ms)
     }
 
-    /// Whether the wall clock went on from here to `now` as the boot clock did, but for `skew_ms`.
+    /// Returns whether the wall clock advanced as much as the boot clock between `self` and `now`, allowing
+    /// for `skew_ms` and slewing.
     fn goes_on(self, now: Reading, skew_ms: u64) -> bool {
         let took = now.boot_ms.saturating_sub(self.boot_ms);
         let expected = self.unix_ms.saturating_add(took);
@@ -36,44 +39,48 @@ impl Reading {
     }
 }
 
-/// A node that was just started trusts the others that their clocks are steady: by now they would
-/// have noticed if all of them had been set.
+/// After running this long, a newly started node trusts the other nodes' reports that their clocks are
+/// steady. By then they would have noticed if all clocks had been stepped.
 const HEARD_WITHIN_MS: u64 = 10_000;
 
-/// What is remembered of both clocks; by the store, too, for the next start on the same run of the machine.
+/// The tracked state of the two clocks. It is also persisted, for a restart within the same boot of the
+/// machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
-    /// The machine's run that the boot clock counts from.
+    /// The boot id of the machine, which identifies the origin of the boot clock.
     run: Option<String>,
-    /// What the clocks are compared with.
+    /// The reading that later readings are compared with.
     base: Reading,
-    /// Since when they have agreed, by the boot clock.
+    /// The boot clock time since which the two clocks have agreed.
     since_ms: u64,
-    /// The store was new then: all that it holds was written by the wall clock as it is set now, and what has expired by that has expired.
+    /// Whether the store was new at `since_ms`. If so, all data was written under the current setting of the
+    /// wall clock, which therefore decides expiry correctly.
     is_all: bool,
 }
 
-/// Whether the wall clock is steady.
+/// Tracks whether the wall clock is steady.
 #[derive(Debug)]
 pub(crate) struct Steady {
     run: Option<String>,
     known: Option<Known>,
-    /// Nothing was written to the store before.
+    /// Whether the store was empty at startup.
     is_new: bool,
-    /// The wall clock was set in this life.
+    /// Whether a step of the wall clock has been detected since startup.
     was_set: bool,
-    /// What is known has changed since the store was told.
+    /// Whether `known` has changed since it was last persisted.
     is_news: bool,
     is_steady: bool,
-    /// Whether more than half of all nodes have steady clocks that agree; `None`: the node never compared its clock.
+    /// Whether a majority of nodes have steady clocks that agree. `None` if the node has never compared its
+    /// clock.
     majority: Option<bool>,
     passed_ms: u64,
 }
 
 impl Steady {
-    /// `run`: names this run of the machine. `kept`: what an earlier life left in the store. `is_new`: nothing was ever written there.
+    /// Creates the tracker. `run` is the machine's boot id, `kept` is the state persisted before the last
+    /// restart, and `is_new` is true if the store has never been written to.
     pub(crate) fn new(run: Option<String>, kept: Option<&[u8]>, is_new: bool) -> Steady {
-        // What can't be read, as that of a later release, is as good as nothing.
+        // Ignore state that cannot be parsed, such as that of a later release.
         let known = kept.and_then(|kept| serde_json::from_slice::<Known>(kept).ok());
         Steady {
             known: known.filter(|known| run.is_some() && known.run == run),
@@ -87,24 +94,25 @@ impl Steady {
         }
     }
 
-    /// What the store is to keep for the next life, if that has changed since this was asked.
+    /// Returns the state to persist for the next start, if it has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Option<Vec<u8>> {
         let is_news = std::mem::take(&mut self.is_news) && self.run.is_some();
         let known = self.known.as_ref().filter(|_| is_news)?;
         serde_json::to_vec(known).ok()
     }
 
-    /// Whether the node's own clock is steady.
+    /// Returns whether the node's own clock is steady.
     pub(crate) fn is_steady(&self) -> bool {
         self.is_steady
     }
 
-    /// The clocks of all nodes were compared: whether more than half of them are steady and agree.
+    /// Records the result of comparing all nodes' clocks: whether a majority are steady and agree.
     pub(crate) fn set_majority(&mut self, is_steady: bool) {
         self.majority = Some(is_steady);
     }
 
-    /// Looks at the node's clocks, every second or so. Answers a time that has surely passed, in Unix milliseconds; 0 as long as there is none.
+    /// Processes a clock reading; called about once a second. Returns a time that has certainly passed, in
+    /// Unix milliseconds, or 0 if none is known yet.
     pub(crate) fn look(&mut self, now: Reading, skew_ms: u64) -> u64 {
         let (since_ms, is_all) = self.follow(now, skew_ms);
         let agreed_ms = now.boot_ms.saturating_sub(since_ms);
@@ -119,7 +127,8 @@ impl Steady {
         self.passed_ms
     }
 
-    /// Since when the clocks have agreed, and whether they did for as long as there is the store.
+    /// Updates the tracked state. Returns the time since which the clocks have agreed, and whether they have
+    /// agreed since the store was created.
     fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
         let known = self.known.take();
         self.was_set |= known.as_ref().is_some_and(|known| !known.base.goes_on(now, skew_ms));
@@ -147,15 +156,16 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
     const DAY: u64 = 24 * HOUR;
-    /// 2026.
+    /// A time in 2026.
     const BEGUN: u64 = 1_780_000_000_000;
 
-    /// `is_new`: on a new store.
+    /// Creates a tracker, for a new store if `is_new`.
     fn started(is_new: bool) -> Steady {
         Steady::new(Some("this run".into()), None, is_new)
     }
 
-    /// Looks every second for an hour and a bit, the wall clock being so far ahead of the right time.
+    /// Takes a reading every second for just over an hour, with the wall clock `ahead_ms` ahead of the
+    /// correct time.
     fn run(steady: &mut Steady, from_ms: u64, ahead_ms: u64) -> (u64, u64) {
         let mut answers = (u64::MAX, 0);
         for second in 0..=3700 {
@@ -173,7 +183,7 @@ mod tests {
         assert_eq!((first, last), (0, BEGUN + 3_700_000 - MARGIN_MS));
         let (least, _) = run(&mut steady, 4 * HOUR, 0);
         assert!(least > last, "a long pause is none of the clock's");
-        // Ahead for half an hour, as by a wrong entry of an operator.
+        // The clock is ahead for half an hour, as after an operator's typo.
         let before = steady.passed_ms;
         for second in 0..1800 {
             let boot_ms = 6 * HOUR + second * 1000;
@@ -191,7 +201,7 @@ mod tests {
         assert_eq!(steady.look(now, 500), now.unix_ms - MARGIN_MS);
     }
 
-    /// What expires soon filled the disk of a new node for an hour.
+    /// Regression test: short-lived keys filled the disk of a new node during its first hour.
     #[test]
     fn a_clock_by_which_all_was_written_is_believed_at_once() {
         let mut steady = started(true);
@@ -202,7 +212,7 @@ mod tests {
         assert!(!steady.is_steady());
     }
 
-    /// Nodes that are started again every hour never gave back the space of what expires.
+    /// Regression test: nodes that were restarted every hour never reclaimed the space of expired keys.
     #[test]
     fn a_restart_does_not_begin_the_hour_anew_but_a_reboot_does() {
         let mut steady = started(false);
@@ -231,7 +241,7 @@ mod tests {
         assert_eq!(started.look(later, 500), 0);
         let later = Reading { boot_ms: later.boot_ms + 10_000, unix_ms: later.unix_ms + 10_000 };
         assert_eq!((started.look(later, 500), started.is_steady()), (later.unix_ms - MARGIN_MS, false));
-        // All clocks were set at once, and this node sees it before it hears it.
+        // All clocks were stepped at once, and this node notices before the others report it.
         let wrong = Reading { unix_ms: later.unix_ms + DAY, ..later };
         assert_eq!(started.look(wrong, 500), later.unix_ms - MARGIN_MS);
     }
@@ -242,7 +252,7 @@ mod tests {
         let mut passed = 0;
         for second in 0..10_000 {
             let boot_ms = second * 1000;
-            // By 500 parts in a million, as NTP does at most.
+            // Slew by 500 parts per million, the maximum for NTP.
             passed = steady.look(Reading { boot_ms, unix_ms: BEGUN + boot_ms + second / 2 }, 500);
         }
         assert_eq!(passed, BEGUN + 9_999_000 + 4999 - MARGIN_MS);

@@ -1,6 +1,5 @@
-//! The state of the store itself: epoch, store id, bounds on time, the table of namespaces. It is
-//! in the tree `sys`, under versions of a counter of its own, and is written in the same batch as
-//! what it belongs to.
+//! The store's own metadata: epoch, store id, time bounds and the namespace table. It lives in the `sys`
+//! tree, is versioned by a separate counter, and is written in the same batch as the data it describes.
 
 use crate::error::{Error, Result};
 use crate::functions::Libraries;
@@ -21,21 +20,25 @@ const EPOCH: &[u8] = b"epoch";
 const TIME: &[u8] = b"time";
 const STAMP_BOUND: &[u8] = b"stamp-bound";
 const NAMESPACE: &[u8] = b"namespace/";
-/// States of strong shards' replicas: `shard/{namespace}/{index}`, read when the replica is opened.
+/// The prefix for the replica states of strong shards, `shard/{namespace}/{index}`. A state is read when its
+/// replica is opened.
 const SHARD: &[u8] = b"shard/";
 /// Set once the store's shards are replicated.
 const REPLICATED: &[u8] = b"grouped";
-/// What the replicas of available namespaces must know after a restart.
+/// The prefix for the persistent state of the replicas of available namespaces.
 const AVAILABLE: &[u8] = b"available/";
-/// What is known of the machine's clocks. Below a prefix that earlier releases pass over, so that they can still open the store.
+/// The tracked state of the machine's clocks. The key has a prefix that earlier releases skip, so that they
+/// can still open the store.
 const CLOCK: &[u8] = b"available/.clock";
-/// The libraries of functions. Below the same prefix, for the same reason.
+/// The function libraries. The key has the same prefix as `CLOCK`, for the same reason.
 const FUNCTIONS: &[u8] = b"available/.functions";
 
-/// The users. Programs that know none refuse to open the store: without them every client has all rights.
+/// The ACL users. Releases without user support refuse to open a store with this key; otherwise they would
+/// give every client all permissions.
 const USERS: &[u8] = b"users";
 
-/// There once a numbered database was made anew. Programs that don't know that refuse to open the store: they would take it for another one.
+/// Present once a numbered database has been recreated. Releases that do not support this refuse to open the
+/// store; otherwise they would mistake the database for another one.
 const DATABASES: &[u8] = b"databases";
 
 /// The system tree.
@@ -48,34 +51,34 @@ struct State {
     /// The version of the last entry.
     version: u64,
     epoch: u64,
-    /// The highest id that a namespace ever had.
+    /// The highest namespace id ever assigned.
     namespace: u16,
 }
 
-/// What stood in the store when it was opened.
+/// The metadata found in the store when it was opened.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The id that the store got when it was made.
+    /// The id assigned to the store when it was created.
     pub store_id: Option<[u8; 16]>,
     /// The epoch of the last start.
     pub epoch: u64,
-    /// Unix milliseconds; the last time at which a client learned that something has expired. That
-    /// of a clock that may have been wrong.
+    /// The last time at which a client learned that something had expired, in Unix milliseconds. The clock
+    /// that produced it may have been wrong.
     pub time_ms: u64,
-    /// What an earlier life knew of the machine's clocks.
+    /// The clock state persisted before the last restart.
     pub clock: Option<Bytes>,
-    /// Milliseconds since 2020; every hybrid timestamp is below.
+    /// An upper bound on all hybrid timestamps, in milliseconds since 2020.
     pub stamp_bound: u64,
     /// Rows of the namespaces, by id.
     pub namespaces: BTreeMap<u16, Row>,
-    /// The libraries of functions.
+    /// The function libraries.
     pub functions: Libraries,
     /// The users.
     pub users: Users,
 }
 
 impl System {
-    /// Reads the state of the store; nothing in a new one.
+    /// Opens the system tree and reads the metadata, which is empty for a new store.
     pub fn open(store: &Store) -> Result<(System, Found)> {
         let tree = store.tree(SYSTEM_TREE, TreeSettings::with_history())?;
         let mut found = Found::default();
@@ -93,8 +96,9 @@ impl System {
         Ok((System { tree, state }, found))
     }
 
-    /// Begins the epoch of this start, durably, before anything else is written: op ids of earlier starts are all below. Adds the namespaces
-    /// that are there from the start; `database_shards` is for the numbered databases of a new store.
+    /// Durably begins a new epoch, above the op ids of all earlier starts. Must be called before anything
+    /// else is written. Also adds the built-in namespaces; `database_shards` is the shard count for the
+    /// numbered databases of a new store.
     pub fn begin(
         &self,
         store: &Store,
@@ -134,7 +138,8 @@ impl System {
         Ok(epoch)
     }
 
-    /// Takes the next epoch; `batch` makes it durable, together with the first op ids of it.
+    /// Allocates the next epoch and adds it to `batch`, which makes it durable together with its first op
+    /// ids.
     pub fn next_epoch(&self, batch: &mut Batch) -> Result<u64> {
         let mut state = self.state.lock();
         if state.epoch == EPOCH_MAX {
@@ -149,8 +154,8 @@ impl System {
         Ok(epoch)
     }
 
-    /// Says what a store holds that was filled from others: up to which epoch its op ids go, below which bound its hybrid timestamps are, and what
-    /// namespaces, libraries of functions and users there are.
+    /// Writes the metadata of a store that was populated from other stores: the highest epoch of its op ids,
+    /// the bound on its hybrid timestamps, and its namespaces, function libraries and users.
     pub fn describe(
         &self,
         store: &Store,
@@ -173,10 +178,12 @@ impl System {
         store.write(batch, Durability::Synced)?.wait().map_err(Error::from)
     }
 
-    /// Makes a store that was copied from another one a store of its own: with its own id, and an epoch so far above that the other one does
-    /// not come there: an op id of the one is none of the other's. Where damage took the epoch, half of all epochs are passed by. What the other
-    /// one was in a cluster it is not: it has promised nothing, and follows no leader. `promised_epoch` reads the epoch that a replica has promised from
-    /// the bytes of its state. Answers the epoch.
+    /// Turns a copy of another store into an independent store, and returns its new epoch.
+    ///
+    /// The store gets its own id, and an epoch so far ahead that the original will not reach it, so the two
+    /// never share an op id. If the epoch was lost to corruption, half of all epochs are skipped. The
+    /// original's cluster state is removed: the new store has made no promises and follows no leader.
+    /// `promised_epoch` extracts the promised epoch from a replica's encoded state.
     pub fn become_new(
         &self,
         store: &Store,
@@ -188,7 +195,7 @@ impl System {
         let promised = self.forget_cluster(&mut batch, promised_epoch)?;
         {
             let mut state = self.state.lock();
-            // `next_epoch` takes the last step, and refuses at the end.
+            // `next_epoch` adds the final 1, and fails if the epochs are exhausted.
             let known = if state.epoch == 0 { EPOCH_MAX / 2 } else { state.epoch.max(promised) };
             state.epoch = (known + EPOCHS_APART - 1).min(EPOCH_MAX);
         }
@@ -203,7 +210,8 @@ impl System {
         Ok(epoch)
     }
 
-    /// Deletes what the store was in a cluster. Answers the highest epoch that one of its members has promised: op ids reach as far.
+    /// Deletes the store's cluster state. Returns the highest epoch promised by any of its replicas, which
+    /// bounds their op ids.
     fn forget_cluster(&self, batch: &mut Batch, promised_epoch: fn(&Bytes) -> Option<u64>) -> Result<u64> {
         let mut promised = 0;
         for entry in self.tree.range(.., &View::newest(), Direction::Forward)? {
@@ -227,12 +235,12 @@ impl System {
         self.put(batch, TIME, &time_ms.to_le_bytes());
     }
 
-    /// Adds to a batch what is known of the machine's clocks.
+    /// Adds the tracked state of the machine's clocks to a batch.
     pub fn put_clock(&self, batch: &mut Batch, clock: &[u8]) {
         self.put(batch, CLOCK, clock);
     }
 
-    /// Adds the libraries of functions to a batch.
+    /// Adds the function libraries to a batch.
     pub fn put_functions(&self, batch: &mut Batch, functions: &Libraries) {
         self.put(batch, FUNCTIONS, &functions.encode());
     }
@@ -242,7 +250,7 @@ impl System {
         self.put(batch, USERS, &users.encode());
     }
 
-    /// An id that no namespace ever had.
+    /// Returns a namespace id that has never been used.
     pub fn next_namespace(&self) -> Result<u16> {
         let next = self.state.lock().namespace.checked_add(1);
         next.ok_or_else(|| {
@@ -261,19 +269,19 @@ impl System {
         state.namespace = state.namespace.max(id);
     }
 
-    /// The state of the own member of a shard, as [`System::put_shard`] left it.
+    /// Returns the state of the local replica of a shard, as written by [`System::put_shard`].
     pub fn shard(&self, shard: ShardId) -> Result<Option<Bytes>> {
         let found = self.tree.get(&shard_key(shard), &View::newest())?;
         Ok(found.filter(kvorum_engine::Found::is_value).map(|found| found.value))
     }
 
-    /// Adds the state of the own member of a shard to a batch. The caller holds the shard's latch.
+    /// Adds the state of the local replica of a shard to a batch. The caller must hold the shard's latch.
     pub fn put_shard(&self, batch: &mut Batch, shard: ShardId, state: &[u8]) {
         self.put(batch, &shard_key(shard), state);
     }
 
-    /// Whether the store's shards are replicated, or one of them was: they can't be served in
-    /// standalone mode any more.
+    /// Returns whether the store's shards are replicated, or any of them ever was. Such a store can no longer
+    /// be served in standalone mode.
     pub fn is_replicated(&self) -> Result<bool> {
         let mark = self.tree.get(REPLICATED, &View::newest())?;
         if mark.is_some_and(|mark| mark.is_value()) {
@@ -291,18 +299,18 @@ impl System {
         Ok(false)
     }
 
-    /// Adds to a batch that from here on members of groups keep the store's shards.
+    /// Adds the marker to a batch that the store's shards are replicated from now on.
     pub fn put_replicated(&self, batch: &mut Batch) {
         self.put(batch, REPLICATED, &[]);
     }
 
-    /// A row of the replicas of available namespaces, as [`System::put_available`] left it.
+    /// Returns a state row of the replicas of available namespaces, as written by [`System::put_available`].
     pub fn available(&self, row: &str) -> Result<Option<Bytes>> {
         let found = self.tree.get(&[AVAILABLE, row.as_bytes()].concat(), &View::newest())?;
         Ok(found.filter(kvorum_engine::Found::is_value).map(|found| found.value))
     }
 
-    /// Adds a row of the replicas of available namespaces to a batch.
+    /// Adds a state row of the replicas of available namespaces to a batch.
     pub fn put_available(&self, batch: &mut Batch, row: &str, value: &[u8]) {
         self.put(batch, &[AVAILABLE, row.as_bytes()].concat(), value);
     }
@@ -312,9 +320,9 @@ impl System {
         self.put(batch, STAMP_BOUND, &bound.to_le_bytes());
     }
 
-    /// Nothing reads older states: compaction may drop them.
+    /// Allows compaction to drop old versions of the metadata, which are never read.
     pub fn forget_history(&self) -> Result<()> {
-        // One below, because writers that have a version may not have written yet; they are few.
+        // Keep a margin, because a few writers may have taken a version without having written it yet.
         let version = self.state.lock().version;
         Ok(self.tree.set_floor(version.saturating_sub(WRITERS_MAX))?)
     }
@@ -330,7 +338,7 @@ impl System {
     }
 }
 
-/// The number of a database that was made anew, if that is one.
+/// Returns the database number if the row describes a recreated database.
 fn is_database_anew(id: u16, row: &Row) -> Option<u16> {
     match row {
         Row::Kept { name, .. } if id >= namespace::BUILT_IN => namespace::database_number(name),
@@ -338,13 +346,13 @@ fn is_database_anew(id: u16, row: &Row) -> Option<u16> {
     }
 }
 
-/// The numbers of the databases that were made anew.
+/// Returns the numbers of all recreated databases.
 fn databases_anew(rows: &BTreeMap<u16, Row>) -> impl Iterator<Item = u16> {
     rows.iter().filter_map(|(id, row)| is_database_anew(*id, row))
 }
 
-/// The rows of a new store whose numbered databases have so many shards. An id means a number of shards to programs that
-/// know no others, so these get ids of their own.
+/// Returns the rows for a new store whose numbered databases have `shards` shards. Older releases assume that
+/// the built-in ids have the default shard count, so with any other count the databases get new ids.
 fn new_databases(shards: u16) -> BTreeMap<u16, Row> {
     if shards == namespace::SHARDS_DEFAULT {
         return BTreeMap::new();
@@ -360,11 +368,11 @@ fn shard_key(shard: ShardId) -> Vec<u8> {
     [SHARD, format!("{}/{}", shard.namespace, shard.index).as_bytes()].concat()
 }
 
-/// Epochs between a store and one restored from its backup: more starts than come between a backup and a restore, few enough for thousands of
-/// restores.
+/// The epoch gap between a store and one restored from its backup. It exceeds the number of restarts between
+/// a backup and a restore, yet allows thousands of restores.
 const EPOCHS_APART: u64 = 1024;
 
-/// More threads than will ever be between taking a version and writing it.
+/// An upper bound on the number of threads that have taken a version but not yet written it.
 const WRITERS_MAX: u64 = 65_536;
 
 impl Found {

@@ -1,14 +1,15 @@
-//! Several futures at once, and work that blocks.
+//! Helpers for running futures concurrently and for offloading blocking work.
 
 use crate::error::{Error, Result};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 
-/// A future that may go to another thread.
+/// A boxed future that can be sent to another thread.
 pub type Boxed<'f, T> = Pin<Box<dyn Future<Output = T> + Send + 'f>>;
 
-/// Runs all of them; answers what they answer, in their order. They are few: as many as shards, or as commands run at the same time.
+/// Runs the futures concurrently and returns their results in input order. Intended for small numbers of
+/// futures, such as one per shard or per concurrent command.
 pub async fn join<T>(all: Vec<Boxed<'_, T>>) -> Vec<T> {
     let mut running: Vec<(Option<Boxed<'_, T>>, Option<T>)> =
         all.into_iter().map(|one| (Some(one), None)).collect();
@@ -27,7 +28,7 @@ pub async fn join<T>(all: Vec<Boxed<'_, T>>) -> Vec<T> {
     running.into_iter().filter_map(|(_, answer)| answer).collect()
 }
 
-/// Runs something that may wait for the disk on the thread pool for that.
+/// Runs `work`, which may wait for the disk, on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| Error::Storage(format!("a read of the store ended early: {error}")))?

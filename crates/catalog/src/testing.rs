@@ -1,4 +1,4 @@
-//! What tests of several crates share.
+//! Test helpers shared by several crates.
 
 use crate::keys::store_settings;
 use crate::namespace::NamespaceId;
@@ -12,22 +12,22 @@ use std::time::Duration;
 /// A clock that only moves when it is set.
 pub struct TestClock {
     unix_ms: AtomicU64,
-    /// Since the machine was started.
+    /// The time since boot.
     boot_ms: AtomicU64,
 }
 
 impl TestClock {
-    /// A clock that shows this time.
+    /// Creates a clock set to `unix_ms`.
     pub fn at(unix_ms: u64) -> Arc<TestClock> {
         Arc::new(TestClock { unix_ms: AtomicU64::new(unix_ms), boot_ms: AtomicU64::new(0) })
     }
 
-    /// Sets the time of day.
+    /// Sets the wall clock.
     pub fn set(&self, unix_ms: u64) {
         self.unix_ms.store(unix_ms, SeqCst);
     }
 
-    /// Sets how long ago the machine was started.
+    /// Sets the time since boot.
     pub fn boot(&self, boot_ms: u64) {
         self.boot_ms.store(boot_ms, SeqCst);
     }
@@ -47,12 +47,12 @@ impl Clock for TestClock {
     }
 }
 
-/// A shard of the first namespace.
+/// Returns the id of a shard of the first namespace.
 pub fn shard_id(index: u16) -> ShardId {
     ShardId::of(NamespaceId::ZERO, index)
 }
 
-/// A store with one tree, on a disk that can be made to fail. Nothing happens in it by itself.
+/// Opens a store with one tree and no background threads, on a simulated disk that can inject failures.
 pub fn store_on(fs: &SimFs, tree: TreeSettings) -> (Store, Tree) {
     let parts = Parts::new(Arc::new(fs.clone()), TestClock::at(1));
     let mut settings = store_settings();

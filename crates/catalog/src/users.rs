@@ -1,26 +1,27 @@
-//! The users of a store or a cluster, for `ACL`, and how changes act on them. Rules are text here: the server checks and compiles them.
+//! The `ACL` users of a store or cluster, and the changes that apply to them. Rules are stored as text; the
+//! server validates and compiles them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Users at most.
+/// The maximum number of users.
 pub const USERS_MAX: usize = 1_000;
 
-/// Name and rules of one user at most, in bytes.
+/// The maximum size of one user's name and rules, in bytes.
 pub const USER_BYTES_MAX: usize = 16 << 10;
 
-/// The names and rules of all users together at most, in bytes.
+/// The maximum total size of all users' names and rules, in bytes.
 pub const USERS_BYTES_MAX: usize = 1 << 20;
 
-/// Any bytes; in JSON a string of as many characters, so that ASCII stays readable.
+/// Arbitrary bytes, serialized as a JSON string with one character per byte so that ASCII stays readable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Text(pub Bytes);
 
 impl Text {
-    /// A copy of these bytes.
+    /// Creates a `Text` by copying `bytes`.
     pub fn of(bytes: &[u8]) -> Text {
         Text(Bytes::copy_from_slice(bytes))
     }
@@ -41,23 +42,26 @@ impl TryFrom<String> for Text {
     }
 }
 
-/// All users that were ever changed. The user `default` has a row only then.
+/// All configured users. The user `default` has a row only if it has been changed.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users {
-    /// Rises with every change. Of two states of one cluster, the one with the higher version is newer.
+    /// Increases with every change. Of two states of the same cluster, the one with the higher version is
+    /// newer.
     pub version: u64,
-    /// The rules of each user, as `ACL LIST` shows them behind the name.
+    /// The rules of each user, as `ACL LIST` shows them after the name.
     pub rows: BTreeMap<Text, Text>,
 }
 
-/// A change of the users: all of it happens, or nothing.
+/// An atomic change to the users.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsersChange {
-    /// The version for which the change was made. On any other one it does nothing, so that two administrators can't overwrite each other.
+    /// The version that the change is based on. The change is ignored at any other version, so that two
+    /// administrators cannot overwrite each other's changes.
     pub seen: u64,
-    /// The new rules of users; `None`: the user goes.
+    /// The new rules of each changed user. `None` deletes the user.
     pub rows: BTreeMap<Text, Option<Text>>,
-    /// The next version, where it is not the one behind `seen`: users that a store brings into its cluster keep theirs.
+    /// The resulting version, if it is not `seen + 1`. Users that a store brings into its cluster keep their
+    /// version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -69,7 +73,7 @@ impl fmt::Debug for Users {
     }
 }
 
-/// As that of [`Users`].
+/// Omits the rules, as for [`Users`].
 impl fmt::Debug for UsersChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} users changed in version {}", self.rows.len(), self.seen)
@@ -77,10 +81,10 @@ impl fmt::Debug for UsersChange {
 }
 
 impl Users {
-    /// Applies a change. Returns whether it was made for this version.
+    /// Applies a change. Returns false, and changes nothing, if it is based on another version.
     ///
     /// # Errors
-    /// There would be too many users, or too long rules.
+    /// Fails if there would be too many users or the rules would be too long.
     pub fn apply(&mut self, change: &UsersChange) -> Result<bool, String> {
         if change.seen != self.version {
             return Ok(false);
@@ -107,24 +111,24 @@ impl Users {
         Ok(true)
     }
 
-    /// Whether no user was ever changed.
+    /// Returns whether no user has ever been changed.
     pub fn is_untouched(&self) -> bool {
         self.version == 0
     }
 
-    /// The change that brings these users to a cluster that never had any.
+    /// Returns the change that installs these users in a cluster that has never had any.
     pub fn founding(&self) -> UsersChange {
         let rows = self.rows.iter().map(|(name, rules)| (name.clone(), Some(rules.clone())));
         UsersChange { seen: 0, rows: rows.collect(), next: Some(self.version) }
     }
 
-    /// As it is in the store and in backups.
+    /// Encodes the users in the format used in the store and in backups.
     pub fn encode(&self) -> Vec<u8> {
-        // Strings and numbers: nothing that JSON could refuse.
+        // Serializing strings and numbers to JSON cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// Fails with what is wrong.
+    /// Decodes the output of `encode`. The error describes what is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Users, String> {
         serde_json::from_slice(bytes).map_err(|error| error.to_string())
     }
