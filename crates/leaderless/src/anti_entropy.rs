@@ -1,6 +1,6 @@
-//! Anti-entropy: two nodes compare digests of the slots that both store, then keys and versions of
-//! those that differ, and copy what differs, in either direction. One request is in flight at a
-//! time: the caller sets the pace.
+//! Anti-entropy between two nodes. They compare the digests of the slots that both store, then the keys and
+//! versions in the slots that differ, and copy differing entries in either direction. Only one request is in
+//! flight at a time, so the caller controls the rate.
 
 use super::Entry;
 use super::Placement;
@@ -16,53 +16,54 @@ use std::collections::{BTreeSet, VecDeque};
 /// The next step of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RepairStep {
-    /// Ask the other node this.
+    /// Send this request to the peer.
     Send(ReplicaRequest),
-    /// The shard is equal on both nodes, as far as both store it.
+    /// The repair is finished: both nodes agree on the entries of the shard that both should store.
     Done {
-        /// Slots that differed.
+        /// The number of slots that differed.
         slots: usize,
-        /// Entries that moved, either way.
+        /// The number of entries copied, in either direction.
         moved: usize,
-        /// Entries of a clock that is too far ahead: they are taken once its time has come.
+        /// The number of entries rejected because their version is too far in the future. They are accepted
+        /// once the local clock has caught up.
         refused: usize,
     },
 }
 
-/// One shard, compared with one other node.
+/// The state of the repair of one shard with one peer.
 pub(crate) struct ShardRepair {
     peer: StoreId,
     index: u16,
-    /// `None` until digests were compared.
+    /// The slots that differ; `None` until the digests have been compared.
     slots: Option<BTreeSet<u16>>,
-    /// Keys up to here are done.
+    /// The key up to which the lists have been compared.
     after: Option<Bytes>,
     more: bool,
     fetch: Vec<Bytes>,
     push: VecDeque<Bytes>,
-    /// Of the key that is pushed.
+    /// The remaining entries of the key that is being pushed.
     writing: VecDeque<(Bytes, Entry)>,
     moved: usize,
     refused: usize,
     mode: RepairMode,
 }
 
-/// How a shard is compared.
+/// Options for a shard repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct RepairMode {
-    /// Entries up to this version that the other node should have and has not were deleted: they
-    /// are removed here.
+    /// A local entry up to this version counts as deleted, and is removed, if the peer should store it but
+    /// does not.
     pub(crate) deleted_upto: u64,
-    /// What this node has is not shown to the other one.
+    /// Only fetch entries; never push local ones to the peer.
     pub(crate) only_takes: bool,
-    /// Received entries may be older than tombstones that were purged here.
+    /// Accept fetched entries even if they are older than tombstones purged locally.
     pub(crate) takes_over: bool,
-    /// Sent entries may be older than tombstones that were purged there.
+    /// Have the peer accept pushed entries even if they are older than tombstones that it has purged.
     pub(crate) gives_over: bool,
 }
 
 impl ShardRepair {
-    /// Begins.
+    /// Starts a repair and returns its first request.
     pub(crate) fn begin(peer: StoreId, index: u16) -> (ShardRepair, ReplicaRequest) {
         let repair = ShardRepair {
             peer,
@@ -80,15 +81,15 @@ impl ShardRepair {
         (repair, ReplicaRequest::Digests { index })
     }
 
-    /// Begins, for a replica that lacks what the other node may have: all keys are compared,
-    /// whatever the other one should store.
+    /// Starts a repair that rebuilds an incomplete replica. It skips the digests and compares all keys,
+    /// regardless of which ones the peer should store.
     pub(crate) fn for_rebuild(peer: StoreId, index: u16, mode: RepairMode) -> (ShardRepair, ReplicaRequest) {
         let (repair, _) = ShardRepair::begin(peer, index);
         let ask = ReplicaRequest::List { index, slots: Vec::new(), after: None };
         (ShardRepair { slots: Some(BTreeSet::new()), mode, ..repair }, ask)
     }
 
-    /// Takes in the answer to the last question. Waits for the disk.
+    /// Processes the response to the last request. Blocks on disk I/O.
     pub(crate) fn step(
         &mut self,
         answer: ReplicaResponse,
@@ -116,18 +117,18 @@ impl ShardRepair {
                         ceiling,
                     ) {
                         Ok((_, sequence)) => self.moved += usize::from(sequence > 0),
-                        // What else there is need not wait for it.
+                        // Skip this entry, so that it does not hold up the others.
                         Err(Refusal::Ahead { .. }) => self.refused += 1,
                         Err(refusal) => return Err(refusal),
                     }
                 }
                 if self.fetch.len() == missing {
-                    // They are gone there meanwhile: the next exchange will see.
+                    // The peer no longer has these keys; leave them to the next repair.
                     self.fetch.clear();
                 }
             }
             ReplicaResponse::Stored { .. } | ReplicaResponse::Found(_) => {}
-            // What else there is need not wait for it.
+            // The peer rejected the entry. Skip it, so that it does not hold up the others.
             ReplicaResponse::Ahead => self.moved = self.moved.saturating_sub(1),
             ReplicaResponse::OtherNodes
             | ReplicaResponse::Rebuilding
@@ -173,7 +174,7 @@ impl ShardRepair {
         }
     }
 
-    /// Compares a piece of both lists: as far as both reach.
+    /// Compares one page of the peer's key list with the local list, over the key range that both cover.
     fn compare(
         &mut self,
         theirs: &[KeyVersion],
@@ -184,7 +185,7 @@ impl ShardRepair {
         let Some(slots) = &self.slots else { return Ok(()) };
         let upto = theirs.last().filter(|_| more).map(|last| last.key.clone());
         let mine = me.list(self.index, slots, self.after.as_deref(), upto.as_deref())?;
-        // Mine may reach less far: then what lies behind it waits for the next piece.
+        // The local page may end earlier; keys after its end are left for the next page.
         let end = mine.last().filter(|_| mine.len() >= LISTED_MAX).map(|last| last.key.clone()).or(upto);
         let within = |one: &&KeyVersion| end.as_ref().is_none_or(|end| one.key <= *end);
         let (mut mine, mut theirs) =
@@ -209,7 +210,7 @@ impl ShardRepair {
                 }
                 (Some(one), Some(other)) if one.version < other.version => self.fetch.push(other.key.clone()),
                 (Some(one), Some(other)) if one.version == other.version => {
-                    // A shadow gives way, where the entry itself should be.
+                    // Replace a shadow with the real entry on a node that should store it.
                     if other.shadow && keeps(self.peer, one) {
                         self.push.push_back(one.key.clone());
                     } else if one.shadow && keeps(me.store_id(), other) {
@@ -241,7 +242,7 @@ impl ShardRepair {
     }
 }
 
-/// Slots whose digests are not the same; one that a side does not name is empty there.
+/// Returns the slots whose digests differ. A slot missing from a list is empty on that node.
 fn differing(mine: &[(u16, u64)], theirs: &[(u16, u64)]) -> BTreeSet<u16> {
     let (mine, theirs): (BTreeSet<_>, BTreeSet<_>) = (mine.iter().collect(), theirs.iter().collect());
     mine.symmetric_difference(&theirs).map(|(slot, _)| *slot).collect()

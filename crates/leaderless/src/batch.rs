@@ -1,29 +1,29 @@
-//! Many requests, or many responses, in one frame. Each carries the number that the coordinator
-//! gave its client request. Rare or large requests (digests, lists) are transport calls of their
-//! own.
+//! Batching of many requests, or many responses, into one frame. Each part carries the number that the
+//! coordinator assigned to its client request. Rare or large requests (digests, lists) use separate transport
+//! calls instead.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const ASKS: u8 = 0;
 const ANSWERS: u8 = 1;
 
-/// In front of each question or answer: its number, its length.
+/// The size of the header before each request or response, which holds its number and length.
 const HEAD_BYTES: usize = 12;
 
-/// What a message holds.
+/// A decoded batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PeerBatch {
-    /// Questions.
+    /// A batch of requests.
     Asks(BatchParts),
-    /// Answers; an empty one is a refusal.
+    /// A batch of responses. An empty response means that the request was refused.
     Answers(BatchParts),
 }
 
-/// The numbers and bytes of a message.
+/// An iterator over the parts of a batch, yielding each one's request number and bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchParts(Bytes);
 
-/// A message that is being put together.
+/// A batch under construction.
 #[derive(Debug)]
 pub(super) struct BatchBuilder(BytesMut);
 
@@ -62,7 +62,8 @@ impl BatchBuilder {
     }
 }
 
-/// `None` for bytes that are no batch. Whether the parts are complete shows when they are iterated.
+/// Decodes a batch, or returns `None` if the bytes are not one. Truncated parts are detected only during
+/// iteration.
 pub(crate) fn read(mut from: Bytes) -> Option<PeerBatch> {
     match from.try_get_u8().ok()? {
         ASKS => Some(PeerBatch::Asks(BatchParts(from))),
@@ -71,7 +72,7 @@ pub(crate) fn read(mut from: Bytes) -> Option<PeerBatch> {
     }
 }
 
-/// Ends with the first part that is not whole.
+/// Iteration stops at the first truncated part.
 impl Iterator for BatchParts {
     type Item = (u64, Bytes);
 

@@ -1,5 +1,5 @@
-//! The coordinator of one request: it asks all `from` replicas at once, answers with the fastest `ack`, and leaves the others better than it found
-//! them.
+//! The state machine that coordinates one request. It contacts all `from` replicas in parallel, replies once
+//! the fastest `ack` have responded, and then emits hints and read repairs for replicas that are out of date.
 
 use super::mutations::{Mutation, is_mutated};
 use super::wire::{ReplicaRequest, ReplicaResponse, WriteReason};
@@ -7,48 +7,48 @@ use super::{Entry, Placement};
 use bytes::Bytes;
 use kvorum_sync::StoreId;
 
-/// What a client wants.
+/// The operation that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// This entry, with the version that the coordinator gave it.
+    /// Writes this entry, whose version was assigned by the coordinator.
     Write(Entry),
-    /// The newest entry of `ack` of so many.
+    /// Reads the newest entry among the first `ack` responses.
     Read {
-        /// Replicas to ask.
+        /// The number of replicas to ask.
         from: u8,
     },
 }
 
-/// What happens.
+/// An input to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CoordinatorEvent {
     /// A replica answered.
     Answered(StoreId, ReplicaResponse),
-    /// A replica can't be reached, refused, or its answer was lost.
+    /// A replica is unreachable or refused the request, or its response was lost.
     Failed(StoreId),
-    /// The time is over.
+    /// The request's deadline has passed.
     Deadline,
 }
 
-/// What the service has to do.
+/// An action that the service must perform for the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CoordinatorAction {
-    /// Send this to a replica (this node may be one), and feed the response back.
+    /// Send this request to a replica, which may be the local one, and feed the response back.
     Send(StoreId, ReplicaRequest),
-    /// The client's answer; comes once.
+    /// Return this outcome to the client. Emitted exactly once.
     Done(Outcome),
     /// Store the entry as a hint for a replica that does not have it, and may be down.
     Hint(StoreId, Entry),
-    /// A replica has an older entry or none: write this, and care no more.
+    /// Write the entry to a replica that has an older entry or none, and ignore the response.
     Repair(StoreId, Entry),
 }
 
-/// The client's answer.
+/// The result of a request, as returned to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// `ack` replicas have the entry, or a newer one, durably.
     Written {
-        /// Version of the newest entry that was there already, and so wins.
+        /// The highest newer version that a replica already had, if any. That version wins over this write.
         newer: Option<u64>,
     },
     /// The newest entry of `ack` replicas; it may be a tombstone, and may have expired.
@@ -56,7 +56,8 @@ pub enum Outcome {
     /// Not enough replicas answered in time. Some of them may have stored a write, and it may take
     /// effect later.
     TooFew {
-        /// Those that answered, or might have yet when it was known that they are too few.
+        /// The number of replicas that had answered, or could still answer, when the request was known to
+        /// fail.
         at_most: u8,
     },
 }
@@ -67,10 +68,10 @@ pub(crate) struct Coordinator {
     key: Bytes,
     operation: Operation,
     ack: u8,
-    /// The whole order of the slot.
+    /// The full preference list of the key's slot.
     placement: Vec<StoreId>,
-    /// Replies of the replicas that were asked, in order: those behind the first `from` have an
-    /// older copy that must be removed.
+    /// The replies of the contacted replicas, in preference order. Replicas after the first `from` are
+    /// contacted only to remove an older copy.
     replies: Vec<Reply>,
     is_answered: bool,
     over: bool,
@@ -85,7 +86,8 @@ enum Reply {
 }
 
 impl Coordinator {
-    /// Begins: asks all replicas. `from` is not larger than the order, `ack` not larger than `from`: the door has checked that.
+    /// Starts a request and returns the actions that contact all replicas. The caller must have checked that
+    /// `from` does not exceed the number of nodes, and that `ack` does not exceed `from`.
     pub(crate) fn begin(
         key: Bytes,
         slot: u16,
@@ -105,22 +107,23 @@ impl Coordinator {
         };
         let mut steps = Vec::new();
         coordinator.ask_up_to(coordinator.from(), &mut steps);
-        // An order that is shorter than it was when the door looked.
+        // The preference list may have shrunk since the caller checked `from`, so the request can fail
+        // immediately.
         coordinator.decide(&mut steps);
         (coordinator, steps)
     }
 
-    /// Whether nothing is left to be done.
+    /// Returns whether the coordinator has nothing left to do.
     pub(crate) fn is_over(&self) -> bool {
         self.over
     }
 
-    /// Whether the client's answer is decided.
+    /// Returns whether the client's outcome has been decided.
     pub(crate) fn is_answered(&self) -> bool {
         self.is_answered
     }
 
-    /// Takes in what happened.
+    /// Processes an event and returns the resulting actions.
     pub(crate) fn step(&mut self, input: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut steps = Vec::new();
         if self.over {
@@ -228,7 +231,7 @@ impl Coordinator {
         }
     }
 
-    /// The newest entry among the answers.
+    /// Returns the newest entry among the responses.
     fn newest(&self) -> Option<Entry> {
         let found = self.replies.iter().filter_map(|reply| match reply {
             Reply::Found(found) => found.as_ref(),
@@ -241,7 +244,8 @@ impl Coordinator {
         found.max_by_key(|entry| (entry.version, !entry.shadow)).cloned()
     }
 
-    /// All have answered or failed: hints for those that missed a write, repair for those that a read found behind.
+    /// Runs after all replicas have responded or failed. Emits hints for replicas that missed a write, or
+    /// repairs for replicas that returned outdated data to a read.
     fn read_repair(&self, steps: &mut Vec<CoordinatorAction>) {
         let all = || self.placement.iter().zip(&self.replies).zip(0_u8..);
         match &self.operation {
@@ -252,11 +256,12 @@ impl Coordinator {
             Operation::Read { .. } => {
                 let Some(newest) = self.newest() else { return };
                 let behind = all().filter(|((_, reply), rank)| match reply {
-                    // What only remembers that a copy is gone does so as well by an older version.
+                    // A shadow only records that a copy was removed, and an older version does that just as
+                    // well.
                     Reply::Found(Some(entry)) if entry.version < newest.version => {
                         !entry.shadow || *rank < newest.from
                     }
-                    // It should have the entry itself.
+                    // The replica has nothing or only a shadow; repair it if it should store the entry.
                     Reply::Found(found) if found.as_ref().is_none_or(|entry| entry.shadow) => {
                         *rank < newest.from && !newest.shadow
                     }

@@ -1,5 +1,5 @@
-//! Executes the actions of coordinators: sends requests to replicas, stores hints, repairs. No
-//! request has a task of its own: the thread that brings a response executes what follows from it.
+//! Executes the actions of coordinators: sending requests to replicas, storing hints and read repair.
+//! Requests have no task of their own; the thread that delivers a response executes the resulting actions.
 
 use super::batch::BatchParts;
 use super::coordinator::{Coordinator, CoordinatorAction, CoordinatorEvent};
@@ -20,13 +20,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it is looked for requests whose time is over.
+/// The interval between checks for requests that have passed their deadline.
 const LATE_EVERY: Duration = Duration::from_millis(50);
 
-/// Larger questions go over the lane of their slot, smaller ones all over that of the thread, or over [`SMALL`], together.
+/// Requests larger than this use the lane of their slot. Smaller ones are batched on the current thread's
+/// lane, or on [`SMALL`] if it has none.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// Not the lane of single calls.
+/// The default lane for small requests, separate from the lane of unbatched calls.
 const SMALL: Lane = Lane::Data(1);
 
 impl LeaderlessService {
@@ -40,12 +41,13 @@ impl LeaderlessService {
             let context = RequestContext::for_client(wanted.namespace, &self.placement(), wanted.durability);
             let request = self.enter(wanted.clone(), context);
             if !request.is_over() {
-                // Those that are ready run first: what all of them ask and write goes together.
+                // Let other ready tasks run first, so that their requests and writes join the same batch.
                 tokio::task::yield_now().await;
                 self.flush();
             }
             let outcome = request.outcome().await;
-            // The nodes changed meanwhile: others may have to be asked. Writing the same version once more does no harm.
+            // Retry if the placement changed meanwhile, because other replicas may now be responsible.
+            // Writing the same version again is harmless.
             let again = matches!(outcome, Outcome::TooFew { .. }) && !request.has_timed_out();
             if !again || self.placement().fingerprint() == request.context.placement.fingerprint() {
                 break outcome;
@@ -74,7 +76,7 @@ impl LeaderlessService {
         request
     }
 
-    /// The end of a batch of work on this thread: its requests are sent, its writes made durable.
+    /// Ends a batch of work on this thread: sends the queued requests and starts making the writes durable.
     pub fn flush(self: &Arc<Self>) {
         for outgoing in self.in_flight.outgoing() {
             self.send_requests(outgoing);
@@ -82,10 +84,10 @@ impl LeaderlessService {
         self.durable_replies.flush();
     }
 
-    /// Ends requests at their deadline, and those whose connection broke, until the node ends.
+    /// Enforces request deadlines and handles broken connections, until the node shuts down.
     pub async fn run_timeouts(self: Arc<Self>) {
         loop {
-            // Nothing wakes up for requests that there are not.
+            // Avoid timer wakeups while no request is in flight.
             let next = async {
                 self.in_flight.some().await;
                 tokio::time::sleep(LATE_EVERY).await;
@@ -104,7 +106,7 @@ impl LeaderlessService {
                 self.handle_event(&request, CoordinatorEvent::Deadline);
             }
             self.ask_postponed();
-            // Requests of clients that went away in the middle of a batch.
+            // Send requests left queued by clients that disconnected in the middle of a batch.
             self.flush();
         }
     }
@@ -132,7 +134,7 @@ impl LeaderlessService {
         }
     }
 
-    /// The node ends: nothing more is waited for.
+    /// Stops the service at shutdown, timing out all requests in flight.
     pub fn stop(self: &Arc<Self>) {
         self.durable_replies.stop();
         for request in self.in_flight.late(None) {
@@ -140,7 +142,7 @@ impl LeaderlessService {
         }
     }
 
-    /// What a node was asked may be lost with a connection to it.
+    /// Reports a broken connection to `store`. Requests sent over it may have been lost.
     pub fn connection_lost(&self, store: StoreId) {
         let mut lost = self.lost_connections.0.lock();
         if !lost.contains(&store) {
@@ -150,7 +152,7 @@ impl LeaderlessService {
         self.lost_connections.1.notify_one();
     }
 
-    /// Another node, or this one's log, brings answers.
+    /// Processes a batch of responses from the replica `from`.
     pub(super) fn receive_responses(self: &Arc<Self>, from: StoreId, answers: BatchParts) {
         for (number, bytes) in answers {
             let Some(request) = self.in_flight.get(number) else { continue };
@@ -256,7 +258,7 @@ impl LeaderlessService {
         }
     }
 
-    /// Asks the replica of this node, on this thread unless it needs the disk.
+    /// Executes a request on the local replica, on the current thread unless it needs disk I/O.
     fn ask_local_replica(
         self: &Arc<Self>,
         request: &Arc<Request>,
@@ -264,7 +266,7 @@ impl LeaderlessService {
     ) -> Option<CoordinatorEvent> {
         let Some(host) = self.host() else { return Some(CoordinatorEvent::Failed(self.me)) };
         match self.answer_cached(&host, &request.context, ask) {
-            // Written, but not counted yet.
+            // The replica is being rebuilt. It may have stored a write, but does not count towards `ack` yet.
             CachedResult::Answered(ReplicaResponse::Rebuilding, _)
             | CachedResult::Refused(Refusal::Rebuilding) => {
                 self.retry_later(request, self.me, true);
@@ -296,7 +298,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Calls a replica, again and again as long as it can't answer yet.
+    /// Calls a replica from a separate task, retrying while it cannot answer yet. If `later` is set, waits
+    /// before the first attempt.
     fn retry_later(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, later: bool) {
         let (service, request) = (Arc::clone(self), Arc::clone(request));
         tokio::spawn(async move {

@@ -50,7 +50,7 @@ fn all_of_from_are_asked_at_once_and_the_fastest_ack_answer() {
         })
         .collect();
     assert_eq!(asked, placement[..3]);
-    // The last of the order is the first to answer.
+    // The last replica in the preference list responds first.
     assert_eq!(write.step(CoordinatorEvent::Answered(placement[2], STORED)), []);
     assert_eq!(write.step(CoordinatorEvent::Answered(placement[2], STORED)), [], "twice from one is once");
     let steps = write.step(CoordinatorEvent::Answered(placement[0], STORED));
@@ -158,7 +158,7 @@ fn repair_keeps_to_the_entrys_prefix() {
     for (index, found) in [Some(entry(10, 1)), None, Some(entry(8, 3))].into_iter().enumerate() {
         let steps = read.step(CoordinatorEvent::Answered(placement[index], ReplicaResponse::Found(found)));
         if index == 2 {
-            // The second has no copy and gets none; the third has an old one, which must go.
+            // The second replica has no copy and gets none; the third has an old copy, which must be removed.
             let newest = entry(10, 1);
             assert_eq!(
                 steps,
@@ -209,14 +209,14 @@ fn a_shadow_gives_way_to_its_entry() {
     );
 }
 
-/// After several rewrites of a key the replicas remembered different versions of copies that they
-/// had dropped. Every read repaired that, with a sync each time, on replicas that store no copy.
+/// Regression test: after several overwrites of a key, replicas that store no copy had shadows of different
+/// versions. Every read repaired them, at the cost of a sync each time.
 #[test]
 fn an_older_memory_of_a_copy_that_is_gone_needs_no_repair() {
     let (mut read, placement) = read(3, 2);
     let gone = |version, from| Entry { shadow: true, value: None, ..entry(version, from) };
     read.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Found(Some(entry(10, 2)))));
-    // The second one should have the entry itself, the third one should not.
+    // The second replica should store the entry; the third should not.
     read.step(CoordinatorEvent::Answered(placement[1], ReplicaResponse::Found(Some(gone(9, 1)))));
     let steps = read.step(CoordinatorEvent::Answered(placement[2], ReplicaResponse::Found(Some(gone(9, 1)))));
     assert_eq!(steps, [CoordinatorAction::Repair(placement[1], entry(10, 2))]);

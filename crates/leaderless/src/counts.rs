@@ -1,22 +1,22 @@
-//! What a node counts of its part in available namespaces.
+//! A node's statistics for available namespaces.
 
 use super::service::LeaderlessService;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counted since the node was started.
+/// Counters since the node started.
 #[derive(Default)]
 pub(super) struct Counts {
-    /// Acknowledged writes that an entry with a higher version was there for already.
+    /// Acknowledged writes that lost against an existing entry with a higher version.
     pub(super) superseded: AtomicU64,
-    /// Entries that a read found missing or old at a replica.
+    /// Entries that a read found missing or outdated on a replica.
     pub(super) repaired: AtomicU64,
-    /// Writes kept for replicas that did not answer.
+    /// Hints stored for replicas that did not respond.
     pub(super) hinted: AtomicU64,
-    /// Of those, delivered.
+    /// Hints delivered.
     pub(super) delivered: AtomicU64,
-    /// Entries that moved when shards were compared.
+    /// Entries copied by anti-entropy.
     pub(super) moved: AtomicU64,
-    /// Versions of clocks too far ahead.
+    /// Writes rejected because their version was too far in the future.
     pub(super) ahead: AtomicU64,
 }
 
@@ -25,7 +25,7 @@ pub(super) fn add(counter: &AtomicU64, more: usize) {
 }
 
 impl LeaderlessService {
-    /// Figures, by name.
+    /// Returns the statistics as pairs of name and value.
     pub fn figures(&self) -> Vec<(&'static str, u64)> {
         let counts = &self.counts;
         let coverage = self.opened().iter().filter(|(_, replica)| !replica.is_complete()).count();

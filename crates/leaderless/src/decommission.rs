@@ -1,5 +1,5 @@
-//! A node that is being removed hands off all entries: it is in no preference list any more, so all
-//! of them belong to other nodes.
+//! Decommissioning. A node that is being removed is no longer in any preference list, so it hands off all of
+//! its entries to their new owners.
 
 use super::Placement;
 use super::replica::LeaderlessReplica;
@@ -10,15 +10,15 @@ use kvorum_model::SLOTS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Shards that are handed off at the same time.
+/// The number of shards handed off concurrently.
 const SHARDS_AT_ONCE: usize = 8;
 
-/// Shards of namespaces that are handed off.
+/// The shards whose handoff is complete, as pairs of namespace id and shard index.
 pub(super) type HandedOff = BTreeSet<(u16, u16)>;
 
 impl LeaderlessService {
-    /// Hands off the next shards of those that are left. Each round begins with other shards, so
-    /// that one that can't be handed off now delays no other.
+    /// Hands off some of the remaining shards. Each round starts at different shards, so that a shard that
+    /// cannot be handed off right now does not delay the others.
     pub(super) async fn hand_off_shards(
         self: &Arc<Self>,
         open: &[(u16, Arc<LeaderlessReplica>)],
@@ -39,7 +39,8 @@ impl LeaderlessService {
         handed_off.extend(moved.into_iter().filter(|(_, all)| *all).map(|(shard, _)| shard));
     }
 
-    /// Counts what is still to be handed off to these nodes; nothing while that is not known.
+    /// Updates the number of slots that remain to be handed off under `placement`. Sets it to `None` while it
+    /// is unknown.
     pub(super) fn count_remaining(
         &self,
         placement: &Placement,

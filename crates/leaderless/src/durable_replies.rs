@@ -6,22 +6,23 @@ use kvorum_engine::{Durability, Sequence, Store};
 use kvorum_sync::{Lane, StoreId};
 use parking_lot::{Condvar, Mutex};
 
-/// Answers that wait, at most: the coordinators of all nodes wait for far fewer.
+/// The maximum number of pending replies. This is far more than the coordinators of all nodes can be waiting
+/// for.
 const PENDING_MAX: usize = 256 << 10;
 
-/// A reply, and what it depends on.
+/// A reply, and the log sequence that must be durable before it is sent.
 #[derive(Debug)]
 pub(super) struct PendingReply {
     pub(super) sequence: Sequence,
     pub(super) durability: Durability,
-    /// Of the coordinator's request.
+    /// The number of the coordinator's request.
     pub(super) number: u64,
-    /// `None`: this node is the coordinator.
+    /// The coordinator's node and lane, or `None` if this node is the coordinator.
     pub(super) to: Option<(StoreId, Lane)>,
     pub(super) answer: ReplicaResponse,
 }
 
-/// The answers of a node that wait.
+/// The queue of a node's pending replies.
 #[derive(Default)]
 pub(super) struct DurableReplies {
     state: Mutex<State>,
@@ -31,13 +32,13 @@ pub(super) struct DurableReplies {
 #[derive(Default)]
 struct State {
     durable_replies: Vec<PendingReply>,
-    /// The pending replies are to be made durable.
+    /// Whether a commit has been requested for the pending replies.
     wanted: bool,
     stopped: bool,
 }
 
 impl DurableReplies {
-    /// Holds a reply until it may be sent; returns it if there are too many.
+    /// Queues a reply until it may be sent. Returns it as an error if the queue is full or stopped.
     pub(super) fn put(&self, reply: PendingReply) -> Result<(), PendingReply> {
         let mut state = self.state.lock();
         if state.durable_replies.len() >= PENDING_MAX || state.stopped {
@@ -47,7 +48,7 @@ impl DurableReplies {
         Ok(())
     }
 
-    /// End of a batch: its writes are made durable.
+    /// Ends a batch by requesting that its writes be made durable.
     pub(super) fn flush(&self) {
         let mut state = self.state.lock();
         if state.durable_replies.is_empty() || state.wanted {
@@ -58,17 +59,17 @@ impl DurableReplies {
         self.wanted.notify_one();
     }
 
-    /// Ends [`DurableReplies::run`].
+    /// Makes [`DurableReplies::run`] return.
     pub(super) fn stop(&self) {
         self.state.lock().stopped = true;
         self.wanted.notify_all();
     }
 
-    /// Makes pending replies durable, until it is stopped. `tell` gets the replies of a group and
-    /// whether they may be sent: if not, the log has failed.
+    /// Commits the writes that pending replies depend on, until stopped. `tell` receives the replies of each
+    /// group, and a flag that is true if they may be sent and false if the log has failed.
     pub(super) fn run(&self, store: &Store, tell: &mut dyn FnMut(Vec<PendingReply>, bool)) {
         while let Some((sequence, durability)) = self.next() {
-            // A failed log fails all replies that depend on what it does not have.
+            // If the log has failed, every reply that depends on a write that is not yet durable fails.
             let failed = store.commit_at(sequence, durability).wait().is_err();
             let (done, left) =
                 self.take(|reply| store.acknowledged(reply.durability) >= reply.sequence, failed);
@@ -81,7 +82,8 @@ impl DurableReplies {
         }
     }
 
-    /// Waits for something to do: up to where the log should be how safe. `None`: stopped.
+    /// Waits for work, and returns the sequence to commit and its durability class. Returns `None` once
+    /// stopped.
     fn next(&self) -> Option<(Sequence, Durability)> {
         let mut state = self.state.lock();
         loop {
@@ -99,7 +101,8 @@ impl DurableReplies {
         }
     }
 
-    /// Those that are done, and, if the log has failed, all the others. What stays is wanted.
+    /// Removes and returns the replies that are done and, if the log has failed, all the others. Requests
+    /// another commit if any replies remain.
     fn take(
         &self,
         is_done: impl Fn(&PendingReply) -> bool,
@@ -135,7 +138,7 @@ mod tests {
         PendingReply { sequence, durability, number, to: None, answer: ReplicaResponse::OtherNodes }
     }
 
-    /// Numbers of each group, and whether their replies were sent.
+    /// Returns the request numbers of each released group, and whether its replies could be sent.
     fn run(
         durable_replies: &DurableReplies,
         store: &Store,
@@ -185,7 +188,7 @@ mod tests {
             (write(&store, &tree, 3, Durability::Written), write(&store, &tree, 4, Durability::Synced));
         durable_replies.put(first).unwrap();
         durable_replies.put(second).unwrap();
-        // The second one wants the log synced: the first one may have come with it.
+        // The second reply needs a sync, so it may or may not be released together with the first.
         let told = run(&durable_replies, &store, 1, || {});
         assert!(told[0].0.starts_with(&[3]) && told[0].1);
     }

@@ -1,26 +1,29 @@
-//! What a replica stores under a key.
+//! The entry that a replica stores for a key.
 
 use bytes::Bytes;
 
-/// Copies of an entry at most: what fits into an entry's tag, and far more than any cluster needs.
+/// The maximum number of copies of an entry. It fits into an entry's tag and is far more than any cluster
+/// needs.
 pub const COPIES_MAX: u8 = 64;
 
-/// How often a write is tried that finds a higher version there, of a clock that is ahead: each time above all that was seen, so that a write that
-/// was acknowledged before is not what stays.
+/// The maximum number of attempts for a write that finds a higher version from a clock that is ahead. Each
+/// attempt uses a version above all versions seen so far, so that a write acknowledged earlier does not win
+/// over it.
 pub const TRIES: usize = 4;
 
-/// What a key has at one version.
+/// The state of a key at one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// A hybrid timestamp, given once by the coordinator of the write.
     pub version: u64,
-    /// `None`: deleted at this version.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// Unix milliseconds; judged by coordinators only.
+    /// The expiry time in Unix milliseconds. Only coordinators evaluate it.
     pub expires_at: Option<u64>,
-    /// How many replicas store it: the first ones of its slot's preference list.
+    /// The number of replicas that store the entry: the first `from` nodes of its slot's preference list.
     pub from: u8,
-    /// Not the entry, but what a replica remembers of it where it only had to remove an older copy. Has no value, and gives way to the entry itself.
+    /// Whether this is a shadow: a marker that a replica keeps instead of the entry when it only had to
+    /// remove an older copy. A shadow has no value, and the real entry of the same version takes precedence.
     pub shadow: bool,
     /// In namespaces that keep siblings: the version that the writer had read.
     pub base: Option<u64>,

@@ -1,6 +1,6 @@
-//! Heartbeats between the nodes of an available namespace. They renew liveness leases, carry what
-//! each node has compared with the others, and so decide up to where tombstones may be purged. A
-//! node whose lease has expired marks its replicas as stale.
+//! Heartbeats between the nodes of an available namespace. They renew liveness leases and report anti-entropy
+//! progress, which together determine up to which version tombstones may be purged. A node whose lease has
+//! expired marks its replicas as stale.
 
 use super::host::Host;
 use super::liveness_lease::LivenessLease;
@@ -18,23 +18,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::*;
 use std::time::Duration;
 
-/// How often the lease is checked at most.
+/// The minimum interval between lease checks.
 const CHECK_EVERY_MS: u64 = 1000;
 
 /// How often heartbeats are sent, and GC watermarks raised.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(30);
 
 impl LeaderlessService {
-    /// Checks the liveness lease. If it has expired, others may have purged tombstones that this
-    /// node has not seen: because the process was stopped, the machine suspended, or the network
-    /// cut for that long. Then its replicas are marked stale before they answer anything more.
+    /// Checks the liveness lease, and marks the replicas as stale before they serve another request if it has
+    /// expired. The lease expires when the process is paused, the machine is suspended or the network is
+    /// partitioned for so long that other nodes may have purged tombstones that this node has not seen.
     pub(super) fn check_lease(&self, host: &Arc<dyn Host>) {
         if self.uptime_ms() >= self.checked_at_ms.load(Acquire).saturating_add(CHECK_EVERY_MS) {
             self.check_lease_now(host);
         }
     }
 
-    /// As [`LeaderlessService::check_lease`], at once.
+    /// Like [`LeaderlessService::check_lease`], but without the rate limit.
     fn check_lease_now(&self, host: &Arc<dyn Host>) {
         let _one = self.changing_placement.lock();
         let now_ms = host.hybrid_clock().now_ms(host.now_ms());
@@ -67,7 +67,7 @@ impl LeaderlessService {
         self.checked_at_ms.store(self.uptime_ms(), Release);
     }
 
-    /// Sends heartbeats until the node ends.
+    /// Sends heartbeats until the node shuts down.
     pub async fn run_heartbeats(self: Arc<Self>) {
         loop {
             if self.nodes() > 0
@@ -111,8 +111,8 @@ impl LeaderlessService {
             Box::pin(async move { (store, self.ask(context, store, ask).await) })
         };
         let answers = join(up.into_iter().map(tell).collect()).await;
-        // The process may have been paused meanwhile: what it learned before that counts from
-        // before that.
+        // The process may have been paused while waiting. Check the lease before using the responses, which
+        // may predate the pause.
         self.check_lease_now(host);
         for (store, answer) in answers {
             let Some(ReplicaResponse::HeartbeatAck { now_ms, is_unused, suspected }) = answer else {
@@ -122,7 +122,7 @@ impl LeaderlessService {
                 lease.renew(store, begun.uptime_ms, now_ms);
             }
             if is_unused {
-                // It holds nothing, and so nothing that was deleted.
+                // The peer has no data, so it cannot bring back anything that was deleted.
                 let heartbeat = PeerHeartbeat { now_ms, seen_ms: begun.now_ms, after_ms: begun.uptime_ms };
                 self.heartbeats.lock().record(namespace, store, heartbeat);
             }
@@ -144,16 +144,16 @@ impl LeaderlessService {
         }
     }
 
-    /// After a comparison the other node may purge tombstones: what was received must survive a
-    /// power failure.
+    /// Syncs the log, and returns whether that succeeded. A peer may purge tombstones once it learns of a
+    /// completed comparison, so the entries received from it must survive a power failure.
     async fn sync_compared(&self, host: &Arc<dyn Host>) -> bool {
         let store = host.store().clone();
         let synced = blocking(move || Ok(store.commit_at(store.visible(), Durability::Synced).wait()?)).await;
         synced.inspect_err(|error| tracing::warn!("what was compared is not safe: {error}")).is_ok()
     }
 
-    /// A heartbeat of another node. `seen_ms`: it has compared everything that this node had at
-    /// this time of its own clock.
+    /// Handles a heartbeat from another node. The sender has compared everything that this node held at
+    /// `seen_ms`, by this node's clock.
     pub(super) fn handle_heartbeat(
         &self,
         host: &Arc<dyn Host>,
@@ -173,7 +173,7 @@ impl LeaderlessService {
         Ok(ReplicaResponse::HeartbeatAck { now_ms: local.now_ms, is_unused, suspected })
     }
 
-    /// Opens the lease of a replica, from when this node was last known to be alive.
+    /// Creates the lease of a replica, starting from the time this node was last known to be alive.
     pub(super) fn open_lease(&self, host: &Arc<dyn Host>, replica: &LeaderlessReplica) {
         let local = self.local(host, replica.namespace());
         let ago_ms = match self.rebuild_state.alive_ms() {
@@ -184,29 +184,29 @@ impl LeaderlessService {
         self.leases.lock().insert(replica.namespace(), lease);
     }
 
-    /// A shard is about to be compared with another node.
+    /// Records that a shard is about to be compared with `peer`.
     pub(super) fn begin_comparison(&self, replica: &LeaderlessReplica, peer: StoreId) {
         if let Some(lease) = self.leases.lock().get_mut(&replica.namespace()) {
             lease.begin_comparison(peer, replica.shards());
         }
     }
 
-    /// It was, all of it.
+    /// Records that shard `index` has been fully compared with `peer`.
     pub(super) fn end_comparison(&self, replica: &LeaderlessReplica, peer: StoreId, index: u16) {
         if let Some(lease) = self.leases.lock().get_mut(&replica.namespace()) {
             lease.end_comparison(peer, index);
         }
     }
 
-    /// Entries of a stale replica above this version were written while it was isolated: no other
-    /// node could have deleted them.
+    /// Returns the version above which a stale replica's entries were written while it was isolated. No other
+    /// node can have deleted those entries.
     pub(super) fn isolated_from(&self, host: &Arc<dyn Host>, namespace: u16) -> u64 {
         let isolated_ms = self.leases.lock().get(&namespace).map_or(u64::MAX, LivenessLease::isolated_ms);
         super::service::ceiling_at(host, isolated_ms)
     }
 
-    /// Stores when this node's lease was last renewed, unless a replica is stale: after a restart
-    /// it would not be.
+    /// Persists the time of the last lease renewal. Does nothing while a replica is stale, because a restart
+    /// would then forget that it is stale.
     async fn store_liveness(self: &Arc<Self>) {
         let open = self.opened();
         let Some(host) = self.host().filter(|_| open.iter().all(|(_, replica)| !replica.is_stale())) else {
@@ -230,7 +230,7 @@ impl LeaderlessService {
         placement.stores().filter(|store| *store != self.me).collect()
     }
 
-    /// The node's time, and the grace of a namespace.
+    /// Returns the node's current time together with the namespace's tombstone grace period.
     pub(super) fn local(&self, host: &Arc<dyn Host>, namespace: u16) -> LocalTime {
         let grace_ms = host.grace_ms(namespace).unwrap_or(u64::MAX);
         let now_ms = host.hybrid_clock().now_ms(host.now_ms());

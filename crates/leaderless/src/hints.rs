@@ -1,4 +1,5 @@
-//! Hinted handoff: writes kept for replicas that were down, until they are back. Durable, bounded; what does not fit, anti-entropy finds.
+//! Hinted handoff: stores writes for unreachable replicas until they return. Hints are durable and limited in
+//! size; anti-entropy repairs the writes that do not fit.
 
 use super::Entry;
 use super::wire::{entry, put_entry};
@@ -11,18 +12,19 @@ use kvorum_engine::{
 use kvorum_sync::StoreId;
 use std::ops::Bound;
 
-/// The tree of hints. Key: store (8, big-endian), namespace (2, big-endian), key. Version: that of the entry.
+/// The tree of hints. A key consists of the store id (8 bytes, big-endian), the namespace id (2 bytes,
+/// big-endian) and the user key. The version is that of the entry.
 use kvorum_catalog::keys::HINTS_TREE as TREE;
 
 const HEAD_BYTES: usize = 10;
 
-/// What a hint takes beside key and value, about.
+/// The approximate size of a hint in addition to its key and value.
 const OVERHEAD_BYTES: u64 = 64;
 
-/// Hints that are removed at one time.
+/// The number of hints read at a time during bulk removal.
 const REMOVED_AT_ONCE: usize = 256;
 
-/// A write that a node should get.
+/// A write that is waiting to be delivered to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hint {
     pub(crate) to: StoreId,
@@ -41,7 +43,7 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
-    /// Opens what an earlier life has kept. Waits for the disk.
+    /// Opens the hints tree, including hints stored before a restart. Blocks on disk I/O.
     pub(crate) fn open(store: &Store, bytes_max_per_node: u64) -> Result<Hints> {
         let tree = store.tree(TREE, TreeSettings::newest_only())?;
         let mut bytes = HashMap::new();
@@ -83,7 +85,7 @@ impl Hints {
         Ok(Some(commit.sequence()))
     }
 
-    /// The next hints for a node behind `after`, at most so many. Waits for the disk.
+    /// Returns up to `count_max` hints for node `to`, starting after `after`. Blocks on disk I/O.
     pub(crate) fn next(&self, to: StoreId, after: Option<&Hint>, count_max: usize) -> Result<Vec<Hint>> {
         let first = to.0.to_be_bytes();
         let end = to.0.checked_add(1).map(u64::to_be_bytes);
@@ -102,7 +104,7 @@ impl Hints {
         Ok(hints)
     }
 
-    /// The node has stored it.
+    /// Removes a hint that its node has stored, unless a newer hint has replaced it.
     pub(crate) fn delivered(&mut self, hint: &Hint) -> Result<()> {
         let key = key_of(hint);
         let Some(found) = self.tree.get(&key, &View::newest())? else { return Ok(()) };
@@ -111,14 +113,14 @@ impl Hints {
         }
         let mut batch = Batch::new();
         batch.retract(&self.tree, &key, found.version);
-        // If this is lost, the node gets it once more: no harm.
+        // If this removal is lost, the hint is delivered again, which is harmless.
         drop(self.store.write(&batch, Durability::Written)?);
         let bytes = self.bytes.entry(hint.to).or_default();
         *bytes = bytes.saturating_sub(size(key.len(), found.value.len()));
         Ok(())
     }
 
-    /// Removes all hints for nodes that will not come back. Waits for the disk.
+    /// Removes all hints for nodes that will not come back. Blocks on disk I/O.
     pub(crate) fn retain(&mut self, comes_back: impl Fn(StoreId) -> bool) -> Result<()> {
         let gone: Vec<StoreId> = self.bytes.keys().copied().filter(|store| !comes_back(*store)).collect();
         for store in gone {
@@ -134,7 +136,7 @@ impl Hints {
         Ok(())
     }
 
-    /// Removes hints with a version above this one, which no node accepts. Waits for the disk.
+    /// Removes hints with a version above `version`, which no node would accept. Blocks on disk I/O.
     pub(crate) fn remove_above(&mut self, version: u64) -> Result<()> {
         for store in self.bytes.keys().copied().collect::<Vec<_>>() {
             let mut last = None;
@@ -151,17 +153,17 @@ impl Hints {
         Ok(())
     }
 
-    /// Bytes kept for all nodes.
+    /// Returns the total size of all hints, in bytes.
     pub(crate) fn all_bytes(&self) -> u64 {
         self.bytes.values().sum()
     }
 
-    /// Bytes kept for a node; zero: there is no hint for it.
+    /// Returns the size of the hints for a node, in bytes. Zero means that there are none.
     pub(crate) fn bytes(&self, to: StoreId) -> u64 {
         self.bytes.get(&to).copied().unwrap_or_default()
     }
 
-    /// Hints that were dropped for lack of capacity.
+    /// Returns the number of hints dropped for lack of capacity.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped
     }
@@ -221,7 +223,7 @@ mod tests {
         hints.delivered(&hint(1, "b", 6)).unwrap();
         assert_eq!(hints.next(StoreId(1), None, 9).unwrap(), []);
         assert_eq!((hints.bytes(StoreId(1)), hints.bytes(StoreId(2)) > 0), (0, true));
-        // Also a hint that is older than one that was delivered.
+        // A hint is accepted even if it is older than one that was already delivered.
         assert!(hints.add(&hint(1, "c", 3)).unwrap().is_some());
         assert_eq!(hints.next(StoreId(1), None, 9).unwrap(), [hint(1, "c", 3)]);
     }

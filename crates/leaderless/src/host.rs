@@ -1,4 +1,4 @@
-//! What this crate needs of the node that it runs in.
+//! The interface between this crate and the node that it runs in.
 
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -7,7 +7,7 @@ use kvorum_engine::{Durability, Store, Tree};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node, as its part in available namespaces sees it.
+/// The services that a node provides for available namespaces.
 pub trait Host: Send + Sync + 'static {
     /// The node's store.
     fn store(&self) -> &Store;
@@ -18,25 +18,25 @@ pub trait Host: Send + Sync + 'static {
     /// The node's time, in Unix milliseconds. Invariant: it never falls.
     fn now_ms(&self) -> u64;
 
-    /// A namespace that this node knows, dropped ones included.
+    /// Returns the state of a namespace known to this node, even if it has been dropped.
     fn namespace(&self, id: u16) -> Option<NamespaceState>;
 
-    /// The namespaces that have trees here, by id.
+    /// Returns the ids of the namespaces that have trees on this node.
     fn namespaces_with_trees(&self) -> Vec<u16>;
 
     /// The tombstone grace period of a namespace, in milliseconds.
     fn grace_ms(&self, namespace: u16) -> Option<u64>;
 
-    /// What a write to a namespace must survive, if its client asked for this.
+    /// Returns the durability class for a write to a namespace, given the class that the client requested.
     fn durability(&self, namespace: u16, asked: Option<Durability>) -> Durability;
 
-    /// The trees of a namespace, in order of its shards; creates them if they are missing. Blocks.
+    /// Returns the trees of a namespace in shard order, creating them if they are missing. Blocks.
     fn trees(self: Arc<Self>, namespace: NamespaceId) -> Result<Vec<Tree>>;
 
-    /// Waits for a refused writer's retry time. Blocks.
+    /// Waits for the retry delay of a write that the store rejected as busy. Blocks.
     fn wait_for_capacity(&self, time: Duration) -> Result<()>;
 
-    /// Stores a lower bound on hybrid timestamps, after the clock was set back. Blocks.
+    /// Lowers the durable upper bound on hybrid timestamps, after the clock was set back. Blocks.
     fn lower_stamp_bound(&self) -> Result<()>;
 
     /// The applied index of this node's replica of a *strong* shard, and the digest of its data at
@@ -44,16 +44,16 @@ pub trait Host: Send + Sync + 'static {
     fn strong_digest(&self, shard: ShardId, at: Option<u64>, expired_ms: u64) -> Result<(u64, Option<u64>)>;
 }
 
-/// What a node knows of a namespace.
+/// A node's local state of a namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct NamespaceState {
     /// The namespace.
     pub id: NamespaceId,
-    /// Whether it was dropped while this node ran.
+    /// Whether the namespace was dropped since this node started.
     pub is_dropped: bool,
-    /// Whether it was ever written to here.
+    /// Whether the namespace has ever been written to on this node.
     pub has_trees: bool,
-    /// Whether it stores values that lost against a concurrent write.
+    /// Whether the namespace keeps values that lost against a concurrent write.
     pub keeps_siblings: bool,
 }
 

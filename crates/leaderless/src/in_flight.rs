@@ -1,5 +1,5 @@
-//! The client requests that this node coordinates. Each is stepped by the thread that brings a
-//! response: none has a task, a timer or a channel of its own.
+//! The client requests that this node is coordinating. A request has no task, timer or channel of its own; it
+//! is advanced by whichever thread delivers a response.
 
 use super::batch::BatchBuilder;
 use super::coordinator::{Coordinator, CoordinatorAction, CoordinatorEvent};
@@ -18,26 +18,26 @@ use std::task::{Poll, Waker};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Requests to one node that wait for a response, at most: beyond that the node counts as
-/// unresponsive at once, so that one that hangs does not fill the memory of the others.
+/// The maximum number of outstanding requests to one node. Further requests to that node fail immediately, so
+/// that a hung node cannot exhaust the memory of the others.
 const ASKED_PER_NODE_MAX: usize = 16 << 10;
 
-/// Locks of the table.
+/// The number of separately locked partitions of the request table.
 const PARTS: usize = 16;
 
 /// A batch that has grown to this many bytes is sent at once.
 const MESSAGE_BYTES: usize = 64 << 10;
 
-/// A client request. It stays in flight after the client was answered, until all replicas have
-/// responded or the time is over.
+/// A client request. It stays in flight after the client was answered, until all replicas have responded or
+/// the deadline has passed.
 pub(super) struct Request {
     pub(super) number: u64,
     pub(super) wanted: ClientRequest,
     pub(super) context: RequestContext,
     until: Instant,
-    /// What each replica is asked: all are asked the same.
+    /// The request for the replicas, which is the same for all of them.
     pub(super) ask: OnceLock<ReplicaRequest>,
-    /// The same as it goes to other nodes.
+    /// The encoded form of `ask`, for remote replicas.
     pub(super) encoded: OnceLock<Bytes>,
     state: Mutex<State>,
 }
@@ -53,21 +53,21 @@ struct State {
     timed_out: bool,
 }
 
-/// The requests of a node.
+/// The table of a node's requests in flight.
 #[derive(Default)]
 pub(super) struct InFlight {
     parts: [Mutex<HashMap<u64, Arc<Request>>>; PARTS],
     begun: AtomicU64,
-    /// Questions that wait for an answer, by node.
+    /// The number of outstanding requests to each node.
     asked: Mutex<HashMap<StoreId, usize>>,
     /// Requests to replicas, gathered for the current batch.
     builders: Mutex<Vec<OutgoingRequests>>,
-    /// Set while the one who ends late requests waits for the first one to begin.
+    /// Set while the timeout task is waiting for a request to begin.
     is_resting: AtomicBool,
     begins: Notify,
 }
 
-/// A message of questions, and whose they are.
+/// A batch of replica requests for one node and lane, with the numbers of their client requests.
 pub(super) struct OutgoingRequests {
     pub(super) to: StoreId,
     pub(super) lane: Lane,
@@ -99,14 +99,15 @@ impl InFlight {
         if let Some(part) = self.part(number) {
             part.lock().insert(number, Arc::clone(&request));
         }
-        // The lock above orders this behind the look of `some`, or that look finds the request.
+        // The partition lock orders this with the check in `some`: either the flag is visible here, or that
+        // check finds the request.
         if self.is_resting.load(Relaxed) && self.is_resting.swap(false, Relaxed) {
             self.begins.notify_one();
         }
         request
     }
 
-    /// Waits until there is a request.
+    /// Waits until at least one request is in flight.
     pub(super) async fn some(&self) {
         loop {
             self.is_resting.store(true, Relaxed);
@@ -122,7 +123,7 @@ impl InFlight {
         self.part(number)?.lock().get(&number).cloned()
     }
 
-    /// Steps a request; the steps are still to be carried out.
+    /// Feeds an event to a request's coordinator and returns the actions that the caller must execute.
     pub(super) fn step(&self, request: &Request, input: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut state = request.state.lock();
         let mut answered = Vec::new();
@@ -179,15 +180,15 @@ impl InFlight {
         all
     }
 
-    /// Takes a request that is over out of the table.
+    /// Removes a finished request from the table.
     pub(super) fn end(&self, request: &Request) {
         if let Some(part) = self.part(request.number) {
             part.lock().remove(&request.number);
         }
     }
 
-    /// Adds a request to the batch that goes to a node next. `Ok` with the batch, if it is to be
-    /// sent now; `Err` if too many requests wait for that node.
+    /// Adds a request to the next batch for a node. Returns the batch if it is full and must be sent now, or
+    /// `Err` if too many requests to that node are outstanding.
     pub(super) fn ask(
         &self,
         request: &Request,
@@ -221,12 +222,12 @@ impl InFlight {
         Ok(is_large.then(|| builders.swap_remove(at)))
     }
 
-    /// The batches that are ready to be sent.
+    /// Removes and returns all batches that are waiting to be sent.
     pub(super) fn outgoing(&self) -> Vec<OutgoingRequests> {
         std::mem::take(&mut *self.builders.lock())
     }
 
-    /// Those whose time is over; all, if there is no time any more.
+    /// Returns the requests whose deadline has passed at `now`, or all requests if `now` is `None`.
     pub(super) fn late(&self, now: Option<Instant>) -> Vec<Arc<Request>> {
         let is_late = |request: &&Arc<Request>| now.is_none_or(|now| request.until <= now);
         let late = |part: &Mutex<HashMap<u64, Arc<Request>>>| -> Vec<_> {
@@ -235,7 +236,7 @@ impl InFlight {
         self.parts.iter().flat_map(late).collect()
     }
 
-    /// Those that wait for an answer of a node.
+    /// Returns the requests that are waiting for a response from `store`.
     pub(super) fn waiting_for_peer(&self, store: StoreId) -> Vec<Arc<Request>> {
         let mut all = self.late(None);
         all.retain(|request| request.state.lock().asked.contains(&store));
@@ -260,7 +261,7 @@ impl InFlight {
 }
 
 impl Request {
-    /// The client's answer is known.
+    /// Stores the outcome and wakes the waiting client.
     pub(super) fn tell(&self, outcome: Outcome) {
         let mut state = self.state.lock();
         state.outcome = Some(outcome);
@@ -279,7 +280,7 @@ impl Request {
         self.state.lock().timed_out
     }
 
-    /// Waits for the client's answer.
+    /// Waits for the outcome of the request.
     pub(super) async fn outcome(&self) -> Outcome {
         poll_fn(|context| {
             let mut state = self.state.lock();
@@ -296,7 +297,7 @@ impl Request {
     }
 }
 
-/// An input from an answer.
+/// Converts a response to a coordinator event. A missing response counts as a failure.
 pub(super) fn answered(from: StoreId, answer: Option<ReplicaResponse>) -> CoordinatorEvent {
     answer.map_or(CoordinatorEvent::Failed(from), |answer| CoordinatorEvent::Answered(from, answer))
 }
@@ -408,7 +409,7 @@ mod tests {
         assert!(in_flight.ask(&more, StoreId(3), Lane::Data(1), b"").is_ok());
         assert_eq!(in_flight.waiting_for_peer(StoreId(2)).len(), all.len());
         in_flight.step(&all[0], CoordinatorEvent::Answered(StoreId(2), ReplicaResponse::Found(None)));
-        // A second response releases no second slot.
+        // A duplicate response must not release a second slot.
         in_flight.step(&all[0], CoordinatorEvent::Answered(StoreId(2), ReplicaResponse::Found(None)));
         assert!(in_flight.ask(&more, StoreId(2), Lane::Data(1), b"").is_ok());
         assert!(in_flight.ask(&more, StoreId(2), Lane::Data(1), b"").is_err());

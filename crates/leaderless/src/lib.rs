@@ -1,9 +1,9 @@
-//! Available namespaces: no leader; any node coordinates, `ack` of `from` replicas answer, the highest hybrid timestamp wins.
+//! Leaderless replication for available namespaces. Any node can coordinate a request, `ack` of `from`
+//! replicas must respond, and the highest hybrid timestamp wins.
 //!
-//! The decisions are functions *(event) → actions*, without clock, socket or thread.
-//! [`LeaderlessService`] executes the actions. Replicas converge by, in this order: the
-//! coordinator's own requests, its read repair, hints for replicas that were down, and
-//! anti-entropy.
+//! The protocol logic consists of functions *(event) → actions* that use no clock, socket or thread.
+//! [`LeaderlessService`] executes the actions. Replicas converge through the following, in this order: the
+//! coordinator's own requests, its read repair, hints for replicas that were down, and anti-entropy.
 #![forbid(unsafe_code)]
 
 mod anti_entropy;

@@ -12,11 +12,11 @@ use super::tombstone_gc::{LocalTime, peers_needed};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node's touch with the others, in one namespace.
+/// A node's liveness lease and anti-entropy progress with its peers, for one namespace.
 #[derive(Debug)]
 pub(super) struct LivenessLease {
-    /// The lease was renewed at least then, in milliseconds since this start of the process;
-    /// negative: before this start.
+    /// A lower bound on the time of the last renewal, in milliseconds of process uptime. Negative if it was
+    /// before the process started.
     base_ms: i64,
     peers: BTreeMap<StoreId, Peer>,
     /// Entries after this time were written while the node was isolated, until its lease expired.
@@ -25,36 +25,37 @@ pub(super) struct LivenessLease {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// When the heartbeat was sent that it answered last, since this start.
+    /// The send time of the last heartbeat that the peer answered, in process uptime.
     asked_ms: Option<u64>,
-    /// Its time then, in Unix milliseconds.
+    /// The peer's time in that answer, in Unix milliseconds.
     now_ms: u64,
-    /// All that it held at this time of its was compared.
+    /// Everything that the peer held at this time, by its own clock, has been compared.
     seen_ms: u64,
-    /// The running comparison: since when (its time), and the shards that are left.
+    /// The current round of comparisons: its start time by the peer's clock, and the shards that remain.
     round: Option<(u64, BTreeSet<u16>)>,
 }
 
 impl LivenessLease {
-    /// The lease of a node that renewed it so long ago. `now_ms`: its time, in Unix milliseconds.
+    /// Creates a lease that was last renewed `ago_ms` ago. `now_ms` is the node's time in Unix milliseconds.
     pub(super) fn begin(ago_ms: u64, uptime_ms: u64, now_ms: u64) -> LivenessLease {
         let base_ms = signed(uptime_ms).saturating_sub(signed(ago_ms));
         LivenessLease { base_ms, peers: BTreeMap::new(), isolated_ms: now_ms }
     }
 
-    /// Another node has answered a heartbeat with its time. `asked_ms`: when the heartbeat was
-    /// sent, since this start.
+    /// Records that `peer` answered a heartbeat with its time `now_ms`. `asked_ms` is the process uptime at
+    /// which the heartbeat was sent.
     pub(super) fn renew(&mut self, peer: StoreId, asked_ms: u64, now_ms: u64) {
         let peer = self.peers.entry(peer).or_default();
         (peer.asked_ms, peer.now_ms) = (Some(asked_ms), now_ms);
     }
 
-    /// All that another node held at this time of its (Unix milliseconds) was compared; zero if it never was.
+    /// Returns the time up to which all of the peer's data has been compared, in Unix milliseconds of the
+    /// peer's clock. Returns zero if no full comparison has finished.
     pub(super) fn seen_ms(&self, peer: StoreId) -> u64 {
         self.peers.get(&peer).map_or(0, |peer| peer.seen_ms)
     }
 
-    /// A shard is about to be compared with another node.
+    /// Records that a shard is about to be compared with `peer`, and starts a new round if none is running.
     pub(super) fn begin_comparison(&mut self, peer: StoreId, shards: u16) {
         if let Some(peer) = self.peers.get_mut(&peer)
             && peer.round.is_none()
@@ -64,7 +65,7 @@ impl LivenessLease {
         }
     }
 
-    /// It was, all of it.
+    /// Records that shard `index` has been fully compared with `peer`.
     pub(super) fn end_comparison(&mut self, peer: StoreId, index: u16) {
         let Some(peer) = self.peers.get_mut(&peer) else { return };
         if let Some((_, left)) = &mut peer.round {
@@ -75,7 +76,7 @@ impl LivenessLease {
         }
     }
 
-    /// When enough of the others had heard this node, since its life began.
+    /// Returns the latest time at which enough peers had heard from this node, in process uptime.
     fn renewed_ms(&self, local: LocalTime, others: &[StoreId]) -> i64 {
         let needed = peers_needed(others.len() + 1);
         if needed == 0 {
@@ -95,15 +96,15 @@ impl LivenessLease {
         out_ms > signed(local.lease_ms()) && !is_blind
     }
 
-    /// The replica is stale from now on. What it then learns of the others is good for one timeout:
-    /// if it is not rebuilt by then, it begins anew. `contact_ms`: when it last reached any other
-    /// node, in Unix milliseconds of its own.
+    /// Restarts the lease when the replica becomes stale. What the replica then learns from its peers is
+    /// valid for one timeout; a rebuild that has not finished by then starts over. `contact_ms` is when the
+    /// node last reached any peer, in Unix milliseconds of its own clock.
     pub(super) fn restart(&mut self, local: LocalTime, contact_ms: u64) {
         (self.base_ms, self.isolated_ms) = (signed(local.uptime_ms), contact_ms);
     }
 
-    /// Entries after this time (Unix milliseconds of its own) were known to no other node when the
-    /// lease expired.
+    /// Returns the time after which this node's entries were unknown to all other nodes when the lease
+    /// expired, in Unix milliseconds of its own clock.
     pub(super) fn isolated_ms(&self) -> u64 {
         self.isolated_ms
     }

@@ -1,4 +1,5 @@
-//! Reads beside those of entries: the siblings of a key, the version that a write is based on, the key behind a scan cursor.
+//! Auxiliary reads: the siblings of a key, the base version for a write, and the key that a scan cursor
+//! refers to.
 
 use super::request::{ClientRequest, RequestContext};
 use super::scan_cursors::is_cursor_of;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 impl LeaderlessService {
-    /// The siblings of a key's newest entry, newest first: of all replicas that answer, `ack` at
-    /// least.
+    /// Returns the siblings of a key's newest entry, newest first. Merges the responses of all replicas, and
+    /// fails if fewer than `ack` respond.
     pub async fn conflicts(
         self: &Arc<Self>,
         namespace: u16,
@@ -41,7 +42,8 @@ impl LeaderlessService {
         Ok(Siblings::of(all).concurrent)
     }
 
-    /// In namespaces that keep siblings: the version that the next write is based on.
+    /// Returns the version that the next write is based on, or `None` if the namespace does not keep
+    /// siblings.
     pub async fn base(
         self: &Arc<Self>,
         namespace: u16,
@@ -60,20 +62,21 @@ impl LeaderlessService {
 }
 
 impl LeaderlessService {
-    /// What this node answers without looking at its keys.
+    /// Answers a `KeyOfCursor` request from the cursor cache. Returns `None` for other requests, and if the
+    /// keys must be searched.
     pub(super) fn cached_cursor(&self, namespace: u16, ask: &ReplicaRequest) -> Option<ReplicaResponse> {
         let ReplicaRequest::KeyOfCursor { cursor, search } = ask else { return None };
         let key = self.scan_cursors.lock().get(namespace, *cursor);
         (key.is_some() || !search).then_some(ReplicaResponse::Key(key))
     }
 
-    /// The mark of a key where a scan stopped; it is remembered.
+    /// Returns the cursor for the key at which a scan stopped, and caches it.
     pub fn cursor(&self, namespace: u16, key: &Bytes) -> u64 {
         self.scan_cursors.lock().add(namespace, key)
     }
 
-    /// The key of a cursor that some node gave out: from a node that remembers it, else by a search
-    /// through the keys.
+    /// Resolves a cursor issued by any node to its key. Asks the cursor caches of all nodes first, and then
+    /// has the nodes search their keys.
     pub async fn key_of_cursor(self: &Arc<Self>, namespace: u16, cursor: u64) -> Result<Bytes, ErrorReply> {
         let context = RequestContext::internal(namespace, &self.placement());
         let mut suspected = 0;
@@ -100,7 +103,7 @@ impl LeaderlessService {
         if suspected == 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));
         }
-        // One of those may know it.
+        // A node that did not respond may know the cursor.
         let all = context.placement.node_count() as u32;
         Err(Error::TooFew { at_most: all - suspected, wanted: all }.error_reply())
     }

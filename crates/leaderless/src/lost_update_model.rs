@@ -1,7 +1,8 @@
-//! What "the last write wins" can lose, measured: nodes with real hybrid clocks whose wall clocks
-//! are off, writers at all of them, messages with a delay. A write is *lost* if it was
-//! acknowledged, and a write of the same key that was acknowledged before it even began has the
-//! higher timestamp: later reads return the older value. `docs/available.md` has the table.
+//! A model that measures how many writes last-write-wins loses. It has nodes with real hybrid clocks and
+//! skewed wall clocks, writers on every node, and delayed messages.
+//!
+//! An acknowledged write is *lost* if another write of the same key, acknowledged before it began, has a
+//! higher timestamp, so that later reads return the older value. The results are in `docs/available.md`.
 
 use super::{Placement, TRIES};
 use kvorum_catalog::clock::HybridClock;
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 const BASE_MS: u64 = 1_800_000_000_000;
 const KEYS: u64 = 100;
 const WRITES: u64 = 20_000;
-/// One write in a millisecond: each key about every 100 ms.
+/// One write per millisecond, so each key is written about every 100 ms.
 const EVERY_MICROS: u64 = 1000;
 
 #[derive(Debug, Clone, Copy)]
@@ -22,20 +23,20 @@ struct Setup {
     nodes: usize,
     ack: usize,
     from: usize,
-    /// The clocks are off by up to so much, to both sides.
+    /// The maximum clock skew in either direction.
     skew_ms: i64,
-    /// The first node can't reach the others, nor they it.
+    /// Whether the first node is partitioned from the others.
     is_cut: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
 struct Measured {
     acknowledged: u64,
-    /// Lost to a write that was acknowledged before they began.
+    /// Writes lost to a write that was acknowledged before they began.
     lost: u64,
-    /// Tried again, because a higher version was there.
+    /// Writes retried because they found a higher version.
     again: u64,
-    /// Overwritten by a write that ran at the same time.
+    /// Writes overwritten by a concurrent write.
     concurrent: u64,
 }
 
@@ -47,7 +48,7 @@ struct Write {
     acknowledged: Option<u64>,
     answers: usize,
     newer: bool,
-    /// Which try it is: answers to earlier ones count no more.
+    /// The number of the current attempt. Responses to earlier attempts are ignored.
     tries: usize,
 }
 
@@ -66,7 +67,7 @@ struct Model {
     stored: Vec<BTreeMap<u64, u64>>,
     writes: Vec<Write>,
     replicas: Vec<Vec<usize>>,
-    /// Events by their time and number.
+    /// Pending events, ordered by time and then by sequence number.
     coming: BinaryHeap<Reverse<(u64, u64, Event)>>,
     events: u64,
 }
@@ -122,7 +123,7 @@ impl Model {
         self.coming.push(Reverse((at, self.events, event)));
     }
 
-    /// A message takes 0.2 to 1 ms; to the node itself 0.02.
+    /// Sends a message, which takes 0.2 to 1 ms, or 0.02 ms within a node.
     fn send(&mut self, from: usize, to: usize, event: Event) {
         let takes = if from == to { 20 } else { 200 + self.dice.below(800) };
         if !self.setup.is_cut || (from == 0) == (to == 0) {
@@ -197,7 +198,7 @@ impl Model {
     }
 }
 
-/// The lines of the table.
+/// Returns the rows of the table in the manual.
 fn table() -> Vec<String> {
     let mut lines = Vec::new();
     for (nodes, ack, from, is_cut) in [(3, 2, 3, false), (5, 2, 3, false), (3, 1, 3, true), (5, 1, 3, true)] {
@@ -227,8 +228,8 @@ fn the_page_shows_what_is_lost() {
     assert!(missing.is_empty(), "the page lacks:\n{}", table.join("\n"));
 }
 
-/// A restarted node has its clock up to 10 s ahead. A later coordinator got a higher version from a
-/// replica and still answered as if its own were the newest, so an older write hid an acknowledged
+/// Regression test: a restarted node's clock can be up to 10 s ahead. A later coordinator that saw the higher
+/// version on a replica still acknowledged its own write as the newest, so an older write hid an acknowledged
 /// one.
 #[test]
 fn quorums_that_overlap_lose_nothing_to_older_writes_whatever_the_clocks_say() {

@@ -1,7 +1,8 @@
-//! A range over all nodes: of every key the newest entry that any of them has, in key order, read ahead a bounded piece of each node at a time.
+//! Range reads across all nodes. Yields, in key order, the newest entry that any node has for each key, and
+//! reads ahead one bounded page per node at a time.
 //!
-//! It returns as much as a read of each of its keys with the same `ack` of `from`: of every slot's
-//! `from` replicas `ack` have answered, because no more than `from` − `ack` of all nodes have not.
+//! The result is as consistent as reading each key with the same `ack` and `from`. At most `from` − `ack`
+//! nodes may fail to respond, so at least `ack` of every slot's `from` replicas have responded.
 
 use super::host::Host;
 use super::replica::KEYS_MAX;
@@ -18,48 +19,49 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// How long those are waited for that need not answer: with them there are copies, too, of entries that are kept by fewer.
+/// How long to wait for nodes whose response is not required. They may hold the only copies of entries that
+/// were written with a smaller `from`.
 const STRAGGLERS_WAIT: Duration = Duration::from_millis(500);
 
 /// The range to read.
 pub struct KeyRange {
     /// The namespace.
     pub namespace: u16,
-    /// Behind this key, or with it if it is the first.
+    /// The start of the range, which is exclusive unless `is_first` is set.
     pub from: Bytes,
     /// Whether `from` itself is part of the range.
     pub is_first: bool,
-    /// Exclusive; `None`: all that follow.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     pub end: Option<Bytes>,
-    /// Keys without their values: about so many are read ahead of each node.
+    /// If set, only keys are read, about this many at a time from each node.
     pub keys: Option<u16>,
 }
 
-/// A range of an available namespace over the cluster.
+/// A range iterator over an available namespace, merged from all nodes.
 pub struct MergedRange {
     host: Arc<dyn Host>,
     service: Arc<LeaderlessService>,
-    /// How far it came.
+    /// The part of the range that has not been returned yet.
     key_range: KeyRange,
     /// `ack` of `from`.
     copies: (u8, u8),
     context: RequestContext,
-    /// Of the nodes that answer.
+    /// One cursor for each responsive node.
     cursors: Vec<Cursor>,
 }
 
-/// How far a node's part was read.
+/// The read position and buffered entries for one node.
 struct Cursor {
     store: StoreId,
     ahead: VecDeque<(Bytes, Entry)>,
-    /// Where it continues: behind this key, or with it if it is the first.
+    /// The start of the next page, which is exclusive unless `is_first` is set.
     from: Bytes,
     is_first: bool,
     is_done: bool,
 }
 
 impl MergedRange {
-    /// `copies`: `ack` of `from`, as the service of the node says.
+    /// Starts a range read. `copies` is the pair of `ack` and `from` that the node's service specifies.
     pub fn begin(
         host: &Arc<dyn Host>,
         service: &Arc<LeaderlessService>,
@@ -73,10 +75,10 @@ impl MergedRange {
         merged
     }
 
-    /// The next keys and values; none at the end.
+    /// Returns the next keys and values, or an empty list at the end of the range.
     ///
-    /// Fails with [`Error::TooFew`] when more nodes do not answer than may: they may have entries
-    /// that no other node has.
+    /// Fails with [`Error::TooFew`] if too many nodes are unresponsive, since they may have entries that no
+    /// other node has.
     pub async fn next(&mut self) -> Result<Vec<(Bytes, Bytes)>> {
         loop {
             let looked_at = self.next_keys().await?;
@@ -89,7 +91,8 @@ impl MergedRange {
         }
     }
 
-    /// The next keys that any node knows of, with the values of those that are there; none at the end. Fails as [`MergedRange::next`].
+    /// Returns the next keys known to any node, or an empty list at the end of the range. Deleted and expired
+    /// keys have no value. Fails like [`MergedRange::next`].
     pub async fn next_keys(&mut self) -> Result<Vec<(Bytes, Option<Bytes>)>> {
         loop {
             self.read_ahead().await?;
@@ -100,7 +103,7 @@ impl MergedRange {
         }
     }
 
-    /// Nodes that do not answer.
+    /// Returns the number of nodes that have failed to respond.
     fn unresponsive(&self) -> usize {
         self.context.placement.node_count().saturating_sub(self.cursors.len())
     }
@@ -110,7 +113,8 @@ impl MergedRange {
         from.saturating_sub(ack).into()
     }
 
-    /// Asks the nodes that did not answer from here on, too; also those that came since the beginning.
+    /// Adds cursors at the current position for nodes that were unresponsive or have joined since the read
+    /// began.
     fn rejoin_nodes(&mut self) {
         self.context = RequestContext::for_client(self.key_range.namespace, &self.service.placement(), None);
         let placement = Arc::clone(&self.context.placement);
@@ -126,7 +130,7 @@ impl MergedRange {
         }
     }
 
-    /// Reads the next piece of each node of which nothing is left.
+    /// Reads the next page from each node whose buffer is empty.
     async fn read_ahead(&mut self) -> Result<()> {
         let were_silent = self.unresponsive();
         self.fetch_missing().await;
@@ -146,7 +150,7 @@ impl MergedRange {
         })
     }
 
-    /// Drops the cursors of nodes that do not answer.
+    /// Fetches a page for each cursor that needs one, and drops the cursors of nodes that do not respond.
     async fn fetch_missing(&mut self) {
         let mut asked = JoinSet::new();
         for cursor in self.cursors.iter().filter(|cursor| cursor.needs_more()) {
@@ -183,7 +187,7 @@ impl MergedRange {
         cursor.ahead = entries.into();
     }
 
-    /// Entries that are final: up to the key that every node has reached.
+    /// Merges and returns the entries that are final: those up to the key that every node has reached.
     fn merge(&mut self) -> Vec<(Bytes, Option<Bytes>)> {
         let now = self.host.hybrid_clock().expiry_ms(self.host.now_ms());
         let mut merged = Vec::new();

@@ -1,25 +1,26 @@
-//! Faults that tests plant, to see the simulation catch each of them. A program has none.
+//! Deliberate bugs that tests enable to verify that the simulation catches each of them. They are compiled
+//! out of non-test builds.
 
-/// A fault.
+/// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutation {
-    /// A replica that did not answer counts as one that did: its hint is taken for an acknowledgement.
+    /// A replica that did not respond counts as if it had: its hint is taken for an acknowledgement.
     HintIsAck,
-    /// A read answers with whatever came first.
+    /// A read returns the first response instead of the newest.
     FirstAnswerWins,
-    /// A read does not count deletions among the answers.
+    /// A read ignores tombstones in the responses.
     DeletionIsNoAnswer,
-    /// A replica behind the `from` of an entry does not remove its older copy.
+    /// A replica outside the first `from` of an entry does not remove its older copy.
     OldCopiesStay,
     /// A replica with an empty disk answers reads at once.
     EmptyAnswers,
-    /// A replica stores what others should.
+    /// A replica stores entries that belong to other nodes.
     StoresBeyondFrom,
     /// A write is acknowledged before it is durable.
     AcknowledgesEarly,
     /// Deletions are not compared.
     ComparesNoDeletions,
-    /// Digests are of keys alone.
+    /// Digests cover keys but not versions.
     DigestsWithoutVersions,
     /// Entries that differ are not copied.
     MovesNothing,
@@ -28,22 +29,21 @@ pub(super) enum Mutation {
     /// An entry that a replica lacks counts as deleted there, though that replica is incomplete
     /// itself.
     IncompleteJudges,
-    /// A node that owns more slots because another one left answers for them before it has their
-    /// entries.
+    /// A node that owns more slots because another one left answers for them before it has their entries.
     OwnersAnswerAtOnce,
-    /// Writes of a new owner count before others know that it is one.
+    /// Writes to a new owner count before the other nodes know that it is an owner.
     CountsUnknown,
-    /// A request of a coordinator that knows other nodes is carried out.
+    /// A request from a coordinator with a different placement is executed.
     PlacementsMix,
-    /// A copy that is kept elsewhere now goes before all have it.
+    /// A handed-off copy is removed before all new owners have it.
     DropsTooEarly,
     /// Handed-off entries are refused where younger tombstones were purged.
     MovedAreRefused,
-    /// Tombstones are purged by a node's own clock alone.
+    /// Tombstones are purged based only on the node's own clock.
     PurgesByOwnClock,
     /// Tombstones are purged that a reachable node has not seen.
     PurgesUnseen,
-    /// A node takes for away whom it does not reach itself.
+    /// A node treats a peer as unresponsive on its own, without a majority.
     EachPurgesAlone,
     /// A replica that was isolated for too long merges its entries like any other.
     IsolatedMerges,
@@ -53,7 +53,7 @@ pub(super) enum Mutation {
 
 #[cfg(test)]
 impl Mutation {
-    /// All of them.
+    /// All mutations.
     pub(super) const ALL: [Mutation; 22] = [
         Mutation::HintIsAck,
         Mutation::FirstAnswerWins,
@@ -85,7 +85,7 @@ thread_local! {
     static ACTIVE: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
-/// Activates a mutation on this thread, in place of any other.
+/// Activates a mutation on this thread, replacing any other.
 #[cfg(test)]
 pub(super) fn mutate(fault: Option<Mutation>) {
     ACTIVE.set(fault);

@@ -6,7 +6,7 @@
 use kvorum_sync::StoreId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The nodes of the available namespaces, which gives each slot its preference list.
+/// The set of nodes that store available namespaces. It determines the preference list of each slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
     nodes: Vec<(StoreId, u64)>,
@@ -14,7 +14,8 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Of nodes by their names: a new store under an old name keeps its rank.
+    /// Creates a placement from store ids and node names. Ranks depend on the names, so a new store under an
+    /// old name keeps its rank.
     pub(crate) fn of<'a>(nodes: impl IntoIterator<Item = (StoreId, &'a str)>) -> Placement {
         let named = |(store, name): (StoreId, &str)| (store, xxh3_64_with_seed(name.as_bytes(), 0));
         let mut nodes: Vec<_> = nodes.into_iter().map(named).collect();
@@ -25,35 +26,36 @@ impl Placement {
         Placement { fingerprint: nodes.iter().fold(0, fingerprint), nodes }
     }
 
-    /// A digest of the nodes. Coordinators and replicas must know the same ones: else a replica may count as one that does not think so, and a
-    /// new one may miss what others take for themselves.
+    /// Returns a digest of the set of nodes. A coordinator and its replicas must agree on it. Otherwise a
+    /// node could be counted as a replica without considering itself one, and a new replica could miss writes
+    /// that other nodes accept in its stead.
     pub(crate) fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Digests of the nodes' names, sorted: the ranks follow from them.
+    /// Returns the sorted hashes of the node names, which determine the ranks.
     pub(crate) fn names(&self) -> Vec<u64> {
         let mut names: Vec<u64> = self.nodes.iter().map(|(_, name)| *name).collect();
         names.sort_unstable();
         names
     }
 
-    /// Whether there are no nodes: there is no cluster map yet.
+    /// Returns whether there are no nodes, which is the case until there is a cluster map.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// How many there are.
+    /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// All nodes, by their stores.
+    /// Returns the store ids of all nodes.
     pub fn stores(&self) -> impl Iterator<Item = StoreId> {
         self.nodes.iter().map(|(store, _)| *store)
     }
 
-    /// The nodes in a slot's order.
+    /// Returns all nodes in the preference order of `slot`.
     pub fn preference_list(&self, slot: u16) -> Vec<StoreId> {
         let mut weighed: Vec<_> =
             self.nodes.iter().map(|(store, name)| (weight(*name, slot), *store)).collect();
@@ -61,13 +63,13 @@ impl Placement {
         weighed.into_iter().map(|(_, store)| store).collect()
     }
 
-    /// Whether it is one of the nodes.
+    /// Returns whether `store` is one of the nodes.
     pub(crate) fn has(&self, store: StoreId) -> bool {
         self.nodes.iter().any(|(other, _)| *other == store)
     }
 
-    /// The rank that a node had in a slot's preference list among nodes of other names (by their
-    /// digests); `None` if it was none of them.
+    /// Returns the rank that node `of` had in a slot's preference list under another placement, given by its
+    /// name hashes. Returns `None` if the node was not part of it.
     pub(crate) fn rank_among(&self, names: &[u64], slot: u16, of: StoreId) -> Option<u8> {
         let (_, name) = self.nodes.iter().find(|(store, _)| *store == of)?;
         names.contains(name).then_some(())?;
@@ -75,7 +77,7 @@ impl Placement {
         u8::try_from(names.iter().filter(|other| weight(**other, slot) > mine).count()).ok()
     }
 
-    /// A node's rank in a slot's preference list; `None` if it is none of the nodes.
+    /// Returns a node's rank in a slot's preference list, or `None` if it is not in the placement.
     pub(crate) fn rank(&self, slot: u16, of: StoreId) -> Option<u8> {
         let (_, name) = self.nodes.iter().find(|(store, _)| *store == of)?;
         let mine = (weight(*name, slot), of);

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl LeaderlessService {
-    /// From now on a replica serves among the nodes that the map has. Waits for the disk.
+    /// Switches a replica to the placement of the current cluster map. Blocks on disk I/O.
     pub(super) fn set_placement(
         &self,
         host: &Arc<dyn Host>,
@@ -49,7 +49,7 @@ impl LeaderlessService {
         let others = map.addresses().into_iter().map(|(store, _)| store);
         let name = |store: &StoreId| map.nodes.get(store).map(|row| &row.info.name);
         let mine = name(&self.me);
-        // Others that came back on an empty disk are rebuilt by themselves.
+        // Another node that came back with an empty disk rebuilds itself, so it does not count as removed.
         let left = map.nodes.values().filter(|row| row.state == NodeState::Left).map(|row| &row.info.name);
         Sources {
             others: others.filter(|store| *store != self.me).collect(),
@@ -57,12 +57,13 @@ impl LeaderlessService {
         }
     }
 
-    /// Namespaces of the first map that this store sees may be older than the store.
+    /// Records which namespaces were in the first cluster map that this store saw, since they may be older
+    /// than the store.
     fn record_first_map(&self, map: &Map) -> Result<()> {
         self.rebuild_state.begin(map.namespaces.keys().next_back().copied().unwrap_or(0))
     }
 
-    /// Opens the replicas of what this node has trees of.
+    /// Opens the replicas of all available namespaces that have trees on this node.
     pub(super) async fn open_replicas(self: &Arc<Self>) {
         let service = Arc::clone(self);
         let opened = blocking(move || {
@@ -80,7 +81,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Finds out of namespaces that this node never held anything of whether others did: if not, nothing is lacking. Answers whether all is known.
+    /// For each namespace that this node has never stored data for, asks whether any other node has. If none
+    /// has, marks the namespace as complete. Returns whether all such namespaces could be checked.
     pub(super) async fn check_unused_namespaces(self: &Arc<Self>) -> bool {
         let Some(host) = self.host() else { return false };
         let placement = self.placement();
@@ -112,7 +114,7 @@ impl LeaderlessService {
         all
     }
 
-    /// The set of nodes has changed: some replicas may own more slots.
+    /// Applies a changed placement to all open replicas, some of which may now own more slots.
     pub(super) async fn update_replicas(self: &Arc<Self>) {
         for (_, replica) in self.opened() {
             let service = Arc::clone(self);
@@ -163,8 +165,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Announces to all others at once that this node is a replica now: writes count here as soon
-    /// as they know.
+    /// Announces to all other nodes, in parallel, that this node is now a replica. Its writes count towards
+    /// `ack` as soon as they know.
     async fn announce(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
         let context = RequestContext::internal(replica.namespace(), &self.placement());
         let reached = |store: &StoreId| self.transport.is_up(*store);
@@ -198,7 +200,7 @@ impl LeaderlessService {
                     .step(answer, &replica, &placement, (ceiling(&host), isolated_from))
                     .map_err(refused)?;
                 if let StreamStep::Done(streamed) = &next {
-                    // Received entries are durable before they count.
+                    // Received entries must be durable before the peer counts as streamed.
                     host.store().commit_at(host.store().visible(), Durability::Synced).wait()?;
                     let _one = service.changing_placement.lock();
                     if replica.is_among(&placement) {
@@ -218,8 +220,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Copies the entries of a shard that other nodes own to all of those, and removes them here.
-    /// Answers whether none is left.
+    /// Copies the entries of a shard that belong to other nodes to all of their owners, and removes them
+    /// locally. Returns whether none remain.
     pub(super) async fn hand_off(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, index: u16) -> bool {
         let context = RequestContext::internal(replica.namespace(), &self.placement());
         let (mut handoff, mut answer) = (Handoff::begin(index), None);
@@ -243,7 +245,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Tombstones up to this version may be purged by others: the grace period is over.
+    /// Returns the version up to which the grace period has ended, so that other nodes may have purged
+    /// tombstones.
     pub(super) fn purged_upto(&self, namespace: u16) -> u64 {
         let Some(host) = self.host() else { return 0 };
         let Some(grace_ms) = host.grace_ms(namespace) else { return 0 };
@@ -252,7 +255,7 @@ impl LeaderlessService {
     }
 }
 
-/// How long it has been since then.
+/// Returns the time elapsed since `begun`.
 pub(super) fn since(begun: Instant) -> Duration {
     Instant::now().saturating_duration_since(begun)
 }

@@ -1,11 +1,12 @@
-//! Whether a replica is complete, stored in the system tree so that it survives a restart.
+//! Tracks whether a replica is complete. The state is stored in the system tree, so that it survives a
+//! restart.
 //!
-//! - A new store, under whatever name, lacks what the others have, in every namespace that is older
-//!   than the store: it serves no reads until it is rebuilt from all of them.
+//! - A new store, whatever its name, lacks the data of every namespace that is older than the store. It
+//!   serves no reads until it has been rebuilt from all other nodes.
 //! - A store that now owns slots of a node that left lacks their entries.
-//! - A store that was suspended or isolated for longer than the tombstone grace period may have
-//!   entries whose tombstones were purged meanwhile: it is stale, serves no reads, and drops entries
-//!   that the other owners should have and have not.
+//! - A store that was suspended or isolated for longer than the tombstone grace period may have entries whose
+//!   tombstones were purged meanwhile. It is stale, serves no reads, and drops entries that the other owners
+//!   should store but do not.
 
 use super::Placement;
 use super::mutations::{Mutation, is_mutated};
@@ -21,7 +22,7 @@ const FIRST: &str = "first";
 const ALIVE: &str = "awake";
 const COMPLETE: &str = "whole/";
 
-/// What the store knows.
+/// The persistent rebuild state of a store.
 pub(super) struct RebuildState {
     system: Arc<System>,
     store: Store,
@@ -32,10 +33,10 @@ pub(super) struct RebuildState {
 
 const NEVER: u64 = u64::MAX;
 
-/// A moment of a node's hybrid clock.
+/// The current time and lease duration, for checking whether a lease has expired.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {
-    /// Unix milliseconds.
+    /// The node's hybrid time, in Unix milliseconds.
     pub(super) now_ms: u64,
     /// How long the liveness lease lasts: after that others may have purged tombstones that this
     /// node has not seen.
@@ -43,7 +44,7 @@ pub(super) struct Moment {
 }
 
 impl RebuildState {
-    /// As an earlier life left it. Waits for the disk.
+    /// Loads the state from the store. Blocks on disk I/O.
     pub(super) fn open(system: &Arc<System>, store: &Store) -> Result<RebuildState> {
         let rebuild_state = RebuildState {
             system: Arc::clone(system),
@@ -59,9 +60,9 @@ impl RebuildState {
         Some(self.alive_ms.load(Acquire)).filter(|alive| *alive != NEVER)
     }
 
-    /// From now on a replica serves in this placement. If it is incomplete then, it is rebuilt from
-    /// `sources`. `is_opened`: it is just being opened, and its lease may have expired. Waits for
-    /// the disk.
+    /// Switches a replica to `placement`. If that leaves it incomplete, it must be rebuilt from `sources`.
+    /// `is_opened` is true if the replica is just being opened, in which case its lease may have expired.
+    /// Blocks on disk I/O.
     pub(super) fn set_placement(
         &self,
         replica: &LeaderlessReplica,
@@ -86,8 +87,8 @@ impl RebuildState {
         if replica.is_complete() { self.set_complete(namespace, &names) } else { Ok(()) }
     }
 
-    /// The first cluster map that this store sees has namespaces up to this id: their entries may
-    /// be older than the store. Only the first call counts. Waits for the disk.
+    /// Records the highest namespace id in the first cluster map that this store sees. Namespaces up to that
+    /// id may have entries older than the store. Only the first call has an effect. Blocks on disk I/O.
     pub(super) fn begin(&self, highest: u16) -> Result<()> {
         match self.number(FIRST)? {
             Some(_) => Ok(()),
@@ -95,7 +96,7 @@ impl RebuildState {
         }
     }
 
-    /// How a replica begins, in a cluster of nodes of these names (by their digests, sorted).
+    /// Returns the initial state of a replica in a cluster whose nodes have the sorted name hashes `names`.
     pub(super) fn start_state(&self, namespace: u16, names: &[u64], moment: Moment) -> Result<StartState> {
         let is_expired = |alive| moment.now_ms.saturating_sub(alive) > moment.lease_ms;
         let is_stale = self.alive_ms().is_some_and(is_expired) && !is_mutated(Mutation::StaleMerges);
@@ -104,13 +105,13 @@ impl RebuildState {
 
     fn is_incomplete(&self, namespace: u16, names: &[u64]) -> Result<bool> {
         Ok(match self.complete_among(namespace)? {
-            // With more nodes it owns fewer slots than before, with others more.
+            // Added nodes only take slots away from this one; a removed node may give it more.
             Some(known) => known.iter().any(|name| names.binary_search(name).is_err()),
             None => u64::from(namespace) <= self.number(FIRST)?.unwrap_or(u64::MAX),
         })
     }
 
-    /// The nodes among which the replica was complete.
+    /// Returns the name hashes of the placement under which the replica was last complete.
     fn complete_among(&self, namespace: u16) -> Result<Option<Vec<u64>>> {
         let Some(mut bytes) = self.system.available(&format!("{COMPLETE}{namespace}"))? else {
             return Ok(None);
@@ -122,7 +123,7 @@ impl RebuildState {
         Ok(Some(names))
     }
 
-    /// The replica is complete, among nodes of these names. Waits for the disk.
+    /// Records that the replica is complete under the placement with these name hashes. Blocks on disk I/O.
     pub(super) fn set_complete(&self, namespace: u16, names: &[u64]) -> Result<()> {
         if self.complete_among(namespace)?.as_deref() == Some(names) {
             return Ok(());
@@ -132,7 +133,7 @@ impl RebuildState {
         self.put(&format!("{COMPLETE}{namespace}"), &bytes)
     }
 
-    /// The liveness lease was renewed then. Waits for the disk.
+    /// Records that the liveness lease was renewed at `now_ms`. Blocks on disk I/O.
     pub(super) fn set_alive(&self, now_ms: u64) -> Result<()> {
         self.put(ALIVE, &now_ms.to_le_bytes())?;
         self.alive_ms.store(now_ms, Release);

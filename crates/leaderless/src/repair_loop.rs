@@ -1,5 +1,5 @@
-//! The background repair of replicas: rebuilds, hints, anti-entropy, one after the other, at a
-//! limited rate.
+//! The background repair loop. It runs rebuilds, hint delivery and anti-entropy in sequence, at a limited
+//! rate.
 
 use super::anti_entropy::{RepairStep, ShardRepair};
 use super::counts;
@@ -17,34 +17,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Least time between two repairs.
+/// The minimum interval between repair steps.
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
 
-/// The same while there is nothing to repair: no replica is open, and no hint is kept.
+/// The minimum interval while there is nothing to repair, because no replica is open and there are no hints.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Each repair is followed by a pause of this many times its own duration: repair uses a small part
-/// of a processor.
+/// Each repair step is followed by a pause of this multiple of its duration, so that repair uses only a small
+/// fraction of a core.
 const REST_TIMES: u32 = 9;
 
-/// Hints that are delivered at one time.
+/// The maximum number of hints delivered in one step.
 const HINTS_AT_ONCE: usize = 32;
 
-/// Where the round is.
+/// The progress of the repair loop under one placement.
 #[derive(Default)]
 struct RepairRound {
     next: usize,
-    /// The nodes that were there, by the print of the order.
+    /// The fingerprint of the placement.
     nodes: u64,
-    /// Whether all namespaces that are unused here were found to be complete.
+    /// Whether all namespaces that are unused on this node have been checked for completeness.
     knows_unused: bool,
-    /// Shards of which nothing lies where it does not belong, among these nodes.
+    /// The shards that hold no misplaced entries under this placement.
     handed_off: HandedOff,
     schedule: RepairSchedule,
 }
 
 impl LeaderlessService {
-    /// Repairs until the node ends.
+    /// Runs the repair loop until the node shuts down.
     pub async fn run_repair(self: Arc<Self>) {
         let (mut round, mut pause) = (RepairRound::default(), REPAIR_EVERY);
         loop {
@@ -67,7 +67,7 @@ impl LeaderlessService {
         }
     }
 
-    /// Whether available namespaces are not in use at this node.
+    /// Returns whether this node has no open replicas, has no hints, and is not being removed.
     fn has_nothing_to_repair(&self) -> bool {
         let is_stable = self.placement().has(self.me);
         is_stable
@@ -98,7 +98,7 @@ impl LeaderlessService {
         let Some(peer) = others.get(round.next % others.len().max(1)).copied() else { return };
         round.next += 1;
         self.deliver_hints(peer).await;
-        // Each peer in turn; with each of them one shard after the other.
+        // Rotate through the peers, and through the shards for each peer.
         let all =
             open.iter().flat_map(|(_, replica)| (0..replica.shards()).map(move |index| (replica, index)));
         let all: Vec<(&Arc<LeaderlessReplica>, u16)> = all.collect();
@@ -124,7 +124,7 @@ impl LeaderlessService {
         }
     }
 
-    /// Nothing belongs to this node any more: it is being removed, or has left.
+    /// Runs one step of handing off all data, on a node that is being removed or has left.
     async fn decommission(self: &Arc<Self>, placement: &Placement, round: &mut RepairRound) {
         let open = self.opened();
         self.hand_off_shards(&open, &mut round.handed_off, round.next).await;
@@ -132,7 +132,7 @@ impl LeaderlessService {
         self.count_remaining(placement, &open, &round.handed_off);
     }
 
-    /// Hints for nodes that have left will never be asked for.
+    /// Drops the hints for nodes that have left, which can never be delivered.
     async fn drop_hints(self: &Arc<Self>) {
         let (hints, map) = (Arc::clone(&self.hints), self.control.map());
         let comes_back = move |store| map.state(store) != NodeState::Left;
@@ -142,7 +142,7 @@ impl LeaderlessService {
     }
 
     async fn deliver_hints(self: &Arc<Self>, to: StoreId) {
-        // Mostly there are none. If another thread holds the lock, it may be waiting for the disk.
+        // Usually there are no hints. Do not block on the lock, whose holder may be waiting for the disk.
         if self.hints.try_lock().is_some_and(|hints| hints.bytes(to) == 0) {
             return;
         }
@@ -156,7 +156,8 @@ impl LeaderlessService {
                 reason: WriteReason::Repair,
             };
             let context = RequestContext::internal(hint.namespace, &placement);
-            // Its tombstone may be purged by now: a deletion that old is not sent any more.
+            // Drop hints older than the grace period: a tombstone that superseded the entry may have been
+            // purged by now.
             let is_over = hint.entry.version <= self.purged_upto(hint.namespace);
             if !is_over && !matches!(self.ask(&context, to, ask).await, Some(ReplicaResponse::Stored { .. }))
             {
@@ -170,7 +171,7 @@ impl LeaderlessService {
         }
     }
 
-    /// Carries out a comparison; answers whether it came to its end and left nothing out.
+    /// Runs a shard repair with `peer`. Returns whether it finished without skipping any entry.
     pub(super) async fn repair(
         self: &Arc<Self>,
         context: &RequestContext,

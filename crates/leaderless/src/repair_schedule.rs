@@ -1,31 +1,32 @@
-//! When shards are compared. Recent writes differ between replicas only because they are still in
-//! flight, so a shard is compared once it is quiescent. A shard that is written all the time is
-//! compared now and then all the same.
+//! Decides when shards are compared. Recent writes differ between replicas only because they are still in
+//! flight, so a shard is compared once it is quiescent. A shard that is written continuously is still
+//! compared periodically.
 
 use kvorum_sync::StoreId;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A shard that was written to is left alone for so long.
+/// How long a shard must go without writes to count as quiescent.
 const REST: Duration = Duration::from_secs(1);
 
-/// After so long it is compared with a node all the same.
+/// The interval after which a shard is compared with a peer even if it is not quiescent.
 const REST_MAX: Duration = Duration::from_secs(30);
 
-/// A shard of a namespace.
+/// A namespace id and a shard index.
 pub(super) type Shard = (u16, u16);
 
 /// The last write and the last comparison of each shard.
 #[derive(Default)]
 pub(super) struct RepairSchedule {
-    /// How often a shard had changed, and since when it has not.
+    /// The last observed change count of each shard, and when that count was first observed.
     changes: HashMap<Shard, (u64, Instant)>,
     end_comparison: HashMap<(Shard, StoreId), Instant>,
 }
 
 impl RepairSchedule {
-    /// Whether a shard that has changed so often in this life is to be compared with a node now.
+    /// Returns whether a shard should be compared with node `with` now. `changes` is its change count since
+    /// startup.
     pub(super) fn is_due(&mut self, index: Shard, with: StoreId, changes: u64, now: Instant) -> bool {
         let (before, since) = self.changes.entry(index).or_insert((0, now));
         if *before != changes {
@@ -39,7 +40,7 @@ impl RepairSchedule {
                 .is_none_or(|at| now.saturating_duration_since(*at) >= REST_MAX)
     }
 
-    /// It begins to be compared.
+    /// Records that a comparison of the shard with node `with` starts now.
     pub(super) fn begin_comparison(&mut self, index: Shard, with: StoreId, now: Instant) {
         self.end_comparison.insert((index, with), now);
     }

@@ -1,4 +1,5 @@
-//! The replica: a node's local trees for the slots that it keeps. Versions decide, so that writes may come in any order, twice, and from anywhere.
+//! A node's local replica of an available namespace. The highest version wins, so writes may arrive in any
+//! order, more than once, and from any node.
 
 mod coverage;
 mod listing;
@@ -32,21 +33,21 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Durability of every write by itself. Its coordinator waits until it has the class that the
-/// namespace, or the client, asks for.
+/// The durability class that writes are submitted with. The caller then waits for the class that the
+/// namespace or the client requires.
 const SAFE: Durability = Durability::Written;
 
-/// What a list has at most.
+/// The maximum number of keys in one page of a list.
 pub(super) const LISTED_MAX: usize = 512;
 
-/// Above so many bytes an answer takes in no further entry.
+/// The size in bytes beyond which no further entry is added to a response.
 const FETCHED_BYTES: usize = 1 << 20;
 
-/// Marks, in an entry's tag beside its `from`, what a replica behind that `from` remembers of an entry whose older copy it had: that the copy is
-/// gone. It is no copy, and counts in no digest.
+/// The bit of an entry's tag, next to `from`, that marks a shadow: the record that a replica outside the
+/// first `from` has removed its older copy. A shadow is not a copy and is excluded from digests.
 const SHADOW: u8 = 0x80;
 
-/// Why a replica refused a request. The request was surely not executed.
+/// The reason why a replica refused a request. The request was definitely not executed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Refusal {
     /// The replica is incomplete or stale: it accepts writes and answers no reads.
@@ -58,13 +59,13 @@ pub(crate) enum Refusal {
     /// The coordinator's clock is too far ahead.
     #[error("the clock of the node that gave version {version} is too far ahead of this node's")]
     Ahead {
-        /// The version it gave.
+        /// The rejected version.
         version: u64,
     },
     /// The namespace has no such shard.
     #[error("there is no shard {0} here")]
     NoShard(u16),
-    /// The store can't.
+    /// The store returned an error.
     #[error(transparent)]
     Storage(#[from] Error),
 }
@@ -75,15 +76,15 @@ impl From<kvorum_engine::Error> for Refusal {
     }
 }
 
-/// Digests of a shard's slots: of keys and versions, by the `from` of their entries.
+/// The cached digests of a shard's keys and versions, by slot and by the entries' `from`.
 #[derive(Default)]
 struct Digests {
-    /// Changes of the shard when they were taken.
+    /// The shard's change count and tombstone floor when the digests were computed.
     at: Option<(u64, u64)>,
     sums: HashMap<(u16, u8), u64>,
 }
 
-/// A node's part of an available namespace.
+/// A node's local replica of an available namespace.
 pub(crate) struct LeaderlessReplica {
     me: StoreId,
     namespace: NamespaceId,
@@ -91,21 +92,20 @@ pub(crate) struct LeaderlessReplica {
     trees: Vec<Tree>,
     changes: Vec<AtomicU64>,
     digests: Vec<Mutex<Digests>>,
-    /// Tombstones up to here may be gone.
+    /// Tombstones up to this version may have been purged.
     tombstone_floor: AtomicU64,
-    /// The fingerprint of the current placement, once it is set. Held while a request is in flight:
-    /// after a change of the placement no request of the former one is running, so that a
-    /// comparison misses nothing.
+    /// The fingerprint of the current placement, once it is set. Requests hold the read lock while they run,
+    /// so none from the old placement is running after a change, and a comparison misses nothing.
     among: RwLock<Option<u64>>,
     coverage: Coverage,
     keeps_siblings: AtomicBool,
-    /// Versions above it are of a wrong clock.
+    /// Versions above this one come from a wrong clock.
     wrong_above: AtomicU64,
     stripes: Vec<Mutex<()>>,
 }
 
 impl LeaderlessReplica {
-    /// Over the namespace's trees, one for each of its shards.
+    /// Creates a replica over the namespace's trees, one for each shard.
     pub(crate) fn new(
         me: StoreId,
         namespace: NamespaceId,
@@ -114,7 +114,7 @@ impl LeaderlessReplica {
     ) -> LeaderlessReplica {
         let changes = trees.iter().map(|_| AtomicU64::new(0)).collect();
         let digests = trees.iter().map(|_| Mutex::default()).collect();
-        // What was purged before a restart stays purged.
+        // Restore the floor, because tombstones purged before a restart stay purged.
         let forgotten = trees.iter().map(Tree::tombstone_floor).max().unwrap_or(0);
         let (tombstone_floor, coverage) = (AtomicU64::new(forgotten), Coverage::default());
         let (among, keeps_siblings) = (RwLock::new(None), AtomicBool::new(false));
@@ -145,13 +145,13 @@ impl LeaderlessReplica {
         self.namespace.id()
     }
 
-    /// Shards of the namespace.
+    /// The number of shards in the namespace.
     pub(crate) fn shards(&self) -> u16 {
         self.namespace.shards()
     }
 
-    /// Serves in this placement from now on. An incomplete replica is rebuilt from all `sources`;
-    /// `before`: the names of the nodes among which it was complete.
+    /// Switches to `placement`. An incomplete replica must be rebuilt from all `sources`. `before` holds the
+    /// name hashes of the placement under which it was last complete.
     pub(super) fn set_placement(
         &self,
         placement: &Placement,
@@ -164,46 +164,47 @@ impl LeaderlessReplica {
         *among = Some(placement.fingerprint());
     }
 
-    /// Whether it serves among these nodes.
+    /// Returns whether `placement` is the replica's current placement.
     pub(super) fn is_among(&self, placement: &Placement) -> bool {
         *self.among.read() == Some(placement.fingerprint())
     }
 
-    /// The replica's lease has expired: it may have entries that were deleted meanwhile, until it
-    /// is rebuilt from all `sources`. `placement`: the present nodes.
+    /// Marks the replica as stale after its lease has expired. It may have entries that were deleted
+    /// meanwhile, until it is rebuilt from all `sources`. `placement` is the current placement.
     pub(super) fn mark_stale(&self, placement: &Placement, sources: &Sources) {
-        // Nothing that it said before is in flight.
+        // The write lock waits for running requests to finish.
         let among = self.among.write();
         let names = if *among == Some(placement.fingerprint()) { placement.names() } else { Vec::new() };
         self.coverage.mark_stale(sources, names);
     }
 
-    /// Whether it may have entries that were deleted while it was isolated.
+    /// Returns whether the replica may have entries that were deleted while it was isolated.
     pub(crate) fn is_stale(&self) -> bool {
         self.coverage.is_stale()
     }
 
-    /// A node has the current placement, or is also complete.
+    /// Records that `store` uses the current placement, and whether its replica is complete.
     pub(super) fn set_aware(&self, store: StoreId, is_complete: bool) {
         self.coverage.set_aware(store, is_complete);
     }
 
-    /// All that this node has is here now (`is_complete`: it had all that it should), or it has left for good.
+    /// Records that all data of node `from` has been received, or that the node has left permanently.
+    /// `is_complete` is whether its replica was complete.
     pub(crate) fn streamed(&self, from: StoreId, is_complete: bool) {
         self.coverage.streamed(from, is_complete);
     }
 
-    /// The nodes from which it is still to be rebuilt.
+    /// Returns the nodes whose data has not been streamed yet.
     pub(crate) fn not_streamed(&self) -> Vec<StoreId> {
         self.coverage.not_streamed()
     }
 
-    /// Those of which it is not known that they know the nodes among which this one serves.
+    /// Returns the nodes that are not yet known to use this replica's placement.
     pub(crate) fn unaware(&self) -> Vec<StoreId> {
         self.coverage.unaware()
     }
 
-    /// Whether it has all entries that it should.
+    /// Returns whether the replica has all entries that it should store.
     pub(crate) fn is_complete(&self) -> bool {
         self.coverage.is_complete()
     }
@@ -214,7 +215,7 @@ impl LeaderlessReplica {
         if fits { Ok(among) } else { Err(Refusal::OtherNodes) }
     }
 
-    /// Refusals that do not depend on the data.
+    /// Returns a reason to refuse the request that does not depend on the stored data, if there is one.
     fn refusal(&self, ask: &ReplicaRequest, placement: &Placement, ceiling: u64) -> Option<Refusal> {
         let counts = |key: &Bytes, ack, from| {
             self.coverage.is_counted(
@@ -247,7 +248,8 @@ impl LeaderlessReplica {
         }
     }
 
-    /// A write was done; whether it counts for the client that waits for it.
+    /// Returns the response to a completed write: `answer`, or `Rebuilding` if this replica must not count
+    /// towards the client's `ack` yet.
     fn counted(
         &self,
         key: &[u8],
@@ -263,10 +265,10 @@ impl LeaderlessReplica {
         if counts { answer } else { ReplicaResponse::Rebuilding }
     }
 
-    /// Executes a request of another node, or of a client's coordinator on this one. `ceiling`: the
-    /// highest version that the clocks can have given by now. The response may be sent once the
-    /// sequence is durable in the class that the namespace, or the client, asks for: the caller
-    /// waits for that. Reads from the disk.
+    /// Executes a request from another node or from a local coordinator. `ceiling` is the highest version
+    /// that a correct clock can have issued by now. Before sending the response, the caller must wait until
+    /// the returned sequence is durable in the class that the namespace or the client requires. Blocks on
+    /// disk I/O.
     pub(crate) fn handle(
         &self,
         from: StoreId,
@@ -328,12 +330,13 @@ impl LeaderlessReplica {
                 Ok((ReplicaResponse::Key(self.key_of_cursor(*cursor)?), 0))
             }
             ReplicaRequest::RandomKey { seed } => Ok((ReplicaResponse::Key(self.draw_key(*seed)?), 0)),
-            // Its node answers.
+            // Heartbeats are handled by the service, not by the replica.
             ReplicaRequest::Heartbeat { .. } => Err(Refusal::Rebuilding),
         }
     }
 
-    /// As [`LeaderlessReplica::handle`], for reads and writes of a key, without waiting for the disk; `None` if it would have to.
+    /// Like [`LeaderlessReplica::handle`], but only for single-key reads and writes, and without blocking.
+    /// Returns `None` if the request needs disk I/O.
     pub(crate) fn handle_cached(
         &self,
         ask: &ReplicaRequest,
@@ -391,8 +394,8 @@ impl LeaderlessReplica {
         !entry.shadow && rank.is_some_and(|rank| rank < entry.from || is_mutated(Mutation::StoresBeyondFrom))
     }
 
-    /// Stores the entry, if it is newer than `found`, together with the batch. A replica behind the
-    /// entry's `from` only removes an older copy.
+    /// Stores the entry atomically with `batch` if it is newer than `found`. A replica outside the entry's
+    /// first `from` only removes an older copy.
     fn keep(
         &self,
         key: &[u8],
@@ -415,7 +418,7 @@ impl LeaderlessReplica {
                 return Ok((answer(0), self.write_siblings(&batch)?.max(found.sequence)));
             }
             None if !keeps => return Ok((answer(0), 0)),
-            // A tombstone that may be purged here.
+            // The tombstone is already old enough to be purged here, so do not store it.
             None if entry.value.is_none() && entry.version <= self.tombstone_floor.load(Acquire) => {
                 return Ok((answer(0), self.write_siblings(&batch)?));
             }
@@ -430,14 +433,13 @@ impl LeaderlessReplica {
             Some(value) => batch.put(tree, key, entry.version, value, attributes),
             None => batch.delete(tree, key, entry.version, attributes),
         });
-        // The present entry is older still: the new one can't be mistaken for something that was
-        // deleted.
+        // If an even older entry is present, the new one cannot be a deleted entry coming back.
         let is_newer = found.is_some();
         if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || is_newer {
             batch.take_over();
         }
         let commit = match self.store.write(&batch, SAFE) {
-            // Of a time whose tombstones are gone: it may be of something that was deleted, and must not come back.
+            // Tombstones this old have been purged. The entry may have been deleted, and must not come back.
             Err(kvorum_engine::Error::BelowFloor { .. }) => return Ok((answer(entry.version + 1), 0)),
             written => written?,
         };
@@ -445,7 +447,7 @@ impl LeaderlessReplica {
         Ok((answer(0), if is_mutated(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
 
-    /// Writes the siblings of an entry.
+    /// Writes the batch with an entry's siblings, unless it is empty.
     fn write_siblings(&self, batch: &Batch) -> Result<Sequence, Refusal> {
         if batch.is_empty() { Ok(0) } else { Ok(self.store.write(batch, SAFE)?.sequence()) }
     }
@@ -473,7 +475,7 @@ impl LeaderlessReplica {
         let _one = self.stripe(key);
         let attributes = Attributes { expires_at: None, tag: entry.from | SHADOW };
         let mut batch = Batch::new();
-        // However old it is.
+        // Write the shadow even if its version is below the tombstone floor.
         batch.take_over();
         with_user_key(key, |key| batch.delete(tree, key, entry.version, attributes));
         if self.keeps_siblings() && self.get(key)?.is_none_or(|found| found.version <= entry.version) {
@@ -482,13 +484,13 @@ impl LeaderlessReplica {
                 batch.delete(tree, &siblings_digest, row.version + 1, Attributes::default());
             }
         }
-        // If this is lost, it is found once more.
+        // If this write is lost, the copy is found and removed again.
         drop(self.store.write(&batch, Durability::Written)?);
         self.changed(index);
         Ok(())
     }
 
-    /// How often a shard has changed in this life.
+    /// Returns the number of changes to a shard since startup.
     pub(super) fn changes(&self, index: u16) -> u64 {
         self.changes.get(usize::from(index)).map_or(0, |changes| changes.load(Acquire))
     }
@@ -499,8 +501,8 @@ impl LeaderlessReplica {
         }
     }
 
-    /// Tombstones up to this version may be purged: their replicas have them, or the grace period
-    /// is over.
+    /// Allows tombstones up to version `floor` to be purged, because their replicas have them or the grace
+    /// period is over.
     pub(crate) fn set_tombstone_floor(&self, floor: u64) -> Result<(), Refusal> {
         self.tombstone_floor.fetch_max(floor, AcqRel);
         for tree in &self.trees {
@@ -534,12 +536,12 @@ fn entry_of(found: Found) -> Entry {
     }
 }
 
-/// Whether an entry only says that others have its version.
+/// Returns whether an entry's tag marks a shadow, which only records that other nodes store this version.
 pub fn is_shadow(tag: u8) -> bool {
     of_tag(tag).1
 }
 
-/// `from`, and whether it is a shadow.
+/// Splits a tag into `from` and the shadow flag.
 fn of_tag(tag: u8) -> (u8, bool) {
     ((tag & !SHADOW).max(1), tag & SHADOW != 0)
 }

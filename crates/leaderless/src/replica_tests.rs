@@ -21,7 +21,7 @@ fn replica(me: StoreId) -> LeaderlessReplica {
     replica
 }
 
-/// It serves among these nodes from now on, and is incomplete.
+/// Switches the replica to `placement`. It is incomplete unless `others` is empty.
 fn set_placement(replica: &LeaderlessReplica, placement: &Placement, others: &[StoreId], is_stale: bool) {
     let sources = Sources { others: others.to_vec(), removed: 0 };
     replica.set_placement(
@@ -36,7 +36,7 @@ fn placement() -> Placement {
     Placement::of([(ONE, "a"), (TWO, "b")])
 }
 
-/// A key whose first replica is this one.
+/// Returns a key whose first replica is `store`.
 fn key_of(store: StoreId) -> Bytes {
     let mut keys = (0..).map(|number| Bytes::from(format!("key{number}")));
     keys.find(|key| placement().rank(slot(key), store) == Some(0)).unwrap()
@@ -90,7 +90,7 @@ fn a_replica_behind_from_stores_no_copy_and_removes_an_older_one() {
     let shadow = Entry { shadow: true, ..entry(3, None, 1) };
     assert_eq!(replica.entry(&key).unwrap(), Some(shadow));
     assert_eq!(replica.digests(0, ONE, &placement()).unwrap(), [], "what it remembers is no copy");
-    // Nodes came or went, and now it is one of them.
+    // The placement changed, and this replica is now an owner.
     write(&replica, &key, &entry(3, Some("here now"), 2));
     assert_eq!(replica.entry(&key).unwrap(), Some(entry(3, Some("here now"), 2)));
 }
@@ -120,7 +120,7 @@ fn a_purged_tombstone_does_not_bring_back_the_value() {
     replica.store.flush().unwrap();
     replica.store.compact().unwrap();
     assert_eq!(replica.entry(&key).unwrap(), None, "the tombstone is gone");
-    // A stale replica brings it again.
+    // A stale replica sends the old value again.
     assert_eq!(write(&replica, &key, &entry(4, Some("old"), 1)), (5, 0));
     assert_eq!(replica.entry(&key).unwrap(), None);
 }
@@ -167,7 +167,7 @@ fn equal_content_has_equal_digests() {
     for replica in [&one, &two] {
         write(replica, &shared, &entry(5, Some("x"), 2));
     }
-    // Only the second node stores this: the first one is not asked about it.
+    // Only the second node stores this key, so it is excluded from the shared digests.
     write(&two, &local, &entry(6, Some("y"), 1));
     let digests = |of: &LeaderlessReplica, with| of.digests(0, with, &placement()).unwrap();
     assert_eq!(digests(&one, TWO), digests(&two, ONE));
@@ -217,7 +217,7 @@ fn long_lists_and_large_entries_come_in_pieces() {
     assert!(one.entry(b"{k}large7").unwrap().is_some());
 }
 
-/// Carries out an exchange of one with the other.
+/// Runs a repair between `me` and `peer` to completion.
 fn repair(me: &LeaderlessReplica, peer: &LeaderlessReplica, begun: (ShardRepair, ReplicaRequest)) {
     let (mut repair, mut ask) = begun;
     loop {
@@ -269,8 +269,8 @@ fn a_stale_replica_drops_what_was_deleted() {
     );
 }
 
-/// A restarted node reported that it had purged no tombstones yet. A node that was rebuilding
-/// believed it, and kept deleted values.
+/// Regression test: a restarted node reported that it had not purged any tombstones, so a node that was
+/// rebuilding from it kept deleted values.
 #[test]
 fn purged_tombstones_stay_purged() {
     let before = replica(ONE);
@@ -287,7 +287,7 @@ fn misplaced_entries_are_found_and_removed() {
     let replica = replica(ONE);
     let (local, others) = (key_of(ONE), key_of(TWO));
     write(&replica, &local, &entry(5, Some("mine"), 1));
-    // Kept when there was only this node.
+    // Store an entry while this is the only node.
     let alone = Placement::of([(ONE, "a")]);
     set_placement(&replica, &alone, &[], false);
     let ask = ReplicaRequest::Write {
@@ -296,7 +296,7 @@ fn misplaced_entries_are_found_and_removed() {
         reason: WriteReason::Client { ack: 1 },
     };
     replica.handle(ONE, &ask, &alone, u64::MAX).unwrap();
-    // Another node joined: requests of nodes that do not know it are refused.
+    // After another node has joined, requests that use the old placement are refused.
     set_placement(&replica, &placement(), &[], false);
     let refused = |placement: &Placement| replica.handle(ONE, &ask, placement, u64::MAX);
     assert!(matches!(refused(&alone), Err(Refusal::OtherNodes)));

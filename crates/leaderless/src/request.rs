@@ -17,7 +17,7 @@ pub struct ClientRequest {
     pub operation: Operation,
     /// Replicas that must answer.
     pub ack: u8,
-    /// What a write must survive on each of them, if the client asked for something.
+    /// The durability class that the client requested for a write on each replica, if any.
     pub durability: Option<Durability>,
 }
 
@@ -27,12 +27,12 @@ pub struct RequestContext {
     pub(super) namespace: u16,
     pub(super) placement: Arc<Placement>,
     pub(super) durability: Option<Durability>,
-    /// A replica that is being rebuilt is asked again until it answers, or the time is over.
+    /// Whether to retry a replica that is being rebuilt until it answers or the deadline passes.
     pub(super) waits_for_rebuild: bool,
 }
 
 impl RequestContext {
-    /// Of a node's own, for no client.
+    /// Creates the context for a request that the node makes on its own behalf.
     pub fn internal(namespace: u16, placement: &Arc<Placement>) -> RequestContext {
         RequestContext {
             namespace,
@@ -42,7 +42,7 @@ impl RequestContext {
         }
     }
 
-    /// For a client, which waits for replicas that are being rebuilt.
+    /// Creates the context for a client request, which waits for replicas that are being rebuilt.
     pub(super) fn for_client(
         namespace: u16,
         placement: &Arc<Placement>,

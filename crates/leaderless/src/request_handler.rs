@@ -1,5 +1,5 @@
-//! Handles requests of other nodes. They come in batches, and the responses go back in batches, as
-//! soon as what they depend on is durable.
+//! Handles requests from other nodes. Requests arrive in batches, and responses are sent in batches as soon
+//! as the writes that they depend on are durable.
 
 use super::batch::{BatchBuilder, BatchParts, PeerBatch, read};
 use super::durable_replies::PendingReply;
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::time::Instant;
 
-/// Requests that are worked on at one time because they need the disk, and batches that wait for
-/// capacity in a send queue, at most.
+/// The limit on the combined number of requests that are waiting for disk I/O and response batches that are
+/// waiting for room in a send queue.
 const SLOW_REQUESTS_MAX: usize = 1024;
 
-/// A message of answers is not made longer once it has so many bytes.
+/// No more responses are added to a batch once it has reached this size.
 const MESSAGE_BYTES: usize = 64 << 10;
 
-/// Counts requests that can't be answered at once.
+/// Counts the requests that cannot be answered immediately.
 #[derive(Default)]
 pub(super) struct SlowRequests(AtomicUsize);
 
@@ -43,17 +43,17 @@ impl SlowRequests {
     }
 }
 
-/// What becomes of a request.
+/// Whether a request is answered immediately or later.
 enum Reply {
     Now(Bytes),
     Later,
 }
 
-/// Says that a request was not executed.
+/// The response that means that a request was not executed.
 const REFUSED: Bytes = Bytes::new();
 
 impl LeaderlessService {
-    /// A batch of another node. What it wrote is made durable with the next
+    /// Processes a batch from another node. Its writes are made durable by the next
     /// [`LeaderlessService::flush`].
     pub fn receive(self: &Arc<Self>, from: StoreId, lane: Lane, body: Bytes) {
         match read(body) {
@@ -143,8 +143,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Sends responses as soon as there is capacity. If too many wait already, they are lost, as
-    /// they would be with the connection.
+    /// Sends responses, retrying while the send queue is full. If too many batches are already waiting, the
+    /// responses are dropped, as if the connection had been lost.
     fn send_responses(self: &Arc<Self>, to: StoreId, lane: Lane, body: Bytes) {
         let sent = self.transport.send(to, lane, Channel::Entity, body.clone());
         if sent != Err(NotSent::Full) || !self.slow_requests.enter() {
@@ -152,7 +152,7 @@ impl LeaderlessService {
         }
         let service = Arc::clone(self);
         tokio::spawn(async move {
-            // The coordinator waits no longer than that.
+            // The coordinator has timed out by then.
             let until = Instant::now() + ANSWER_TIME_MAX;
             while Instant::now() < until {
                 tokio::time::sleep(RETRY_AFTER).await;
@@ -164,7 +164,7 @@ impl LeaderlessService {
         });
     }
 
-    /// Makes durable what answers rest on, until the node ends.
+    /// Commits the writes that pending replies depend on and sends those replies, until the node shuts down.
     pub fn run_durable_replies(self: &Arc<Self>, store: &Store) {
         self.durable_replies.run(store, &mut |replies, well| self.send_durable(replies, well));
     }
@@ -194,7 +194,7 @@ impl LeaderlessService {
         for (to, lane, builder) in builders {
             self.send_responses(to, lane, builder.finish());
         }
-        // What followed from the answers for this node's own requests.
+        // Flush the work that the replies triggered in requests coordinated by this node.
         self.flush();
     }
 }

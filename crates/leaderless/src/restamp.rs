@@ -1,6 +1,6 @@
-//! A node whose clock was ahead has given versions from the future: other nodes refuse them, and
-//! they would win over all later writes. Once most clocks agree with this node's, its hybrid clock
-//! is set back, and these versions are changed to about when they were given.
+//! Recovery from a clock that was ahead. Such a node has issued versions in the future, which other nodes
+//! reject and which would win over all later writes. Once a majority of clocks agree with this node's, its
+//! hybrid clock is set back and those versions are changed to roughly the time at which they were issued.
 
 use super::host::Host;
 use super::replica::VersionShift;
@@ -11,11 +11,11 @@ use kvorum_catalog::tasks::blocking;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often wrong versions are looked for.
+/// The interval between checks for wrong versions.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl LeaderlessService {
-    /// Corrects versions of a wrong clock, until the node ends.
+    /// Corrects versions issued by a wrong clock, until the node shuts down.
     pub async fn run_restamping(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -29,8 +29,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Whether the hybrid clock is further ahead than any correct clock could have brought it; only
-    /// if another node's clock confirms it.
+    /// Returns whether the hybrid clock is further ahead than any correct clock could have advanced it. The
+    /// local wall clock must be confirmed by at least one other node.
     fn has_wrong_stamps(&self, host: &Arc<dyn Host>) -> bool {
         let clocks = self.control.clocks();
         let is_sure = clocks.has_majority && !clocks.differ.contains(&self.me) && clocks.ahead_ms.len() > 1;
@@ -57,7 +57,7 @@ impl LeaderlessService {
             }
             Ok(highest)
         };
-        // Most of it while new versions are above all of them still.
+        // Correct most entries first, while new versions are still above all wrong ones.
         let highest = restamp()?;
         replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(shift.above));
         host.hybrid_clock().go_back(highest, now_ms);

@@ -1,32 +1,33 @@
-//! The cursors of `SCAN`. A cursor is a number, too small for a key: it is a digest of the key
-//! where a call ended. Nodes remember the cursors that they gave out, up to a bound; any other is
-//! searched for among the keys. So a cursor is valid at any node and after any restart.
+//! `SCAN` cursors. A cursor is a number and too small to hold a key, so it is a hash of the key at which a
+//! call ended. Nodes cache a bounded number of the cursors that they issue, and resolve any other cursor by
+//! searching their keys. A cursor is therefore valid on any node and across restarts.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Bits of a cursor: clients in JavaScript round larger numbers.
+/// The number of bits in a cursor. JavaScript clients round larger numbers.
 pub const CURSOR_BITS: u32 = 53;
 
-/// Marks remembered at most; the oldest goes first.
+/// The maximum number of cached cursors. The oldest is evicted first.
 const CURSORS_MAX: usize = 16_384;
 
-/// Bytes of the keys of all marks at most; likewise.
+/// The maximum total size of the keys of cached cursors. The oldest is evicted first.
 const CURSORS_BYTES_MAX: usize = 16 << 20;
 
-/// The mark of a key, above zero.
+/// Returns the cursor for a key. It is never zero.
 pub(super) fn cursor_of(namespace: u16, key: &[u8]) -> u64 {
     (xxh3_64_with_seed(key, namespace.into()) >> (u64::BITS - CURSOR_BITS)).max(1)
 }
 
-/// Whether a mark is this key's. Nodes of the build that came first give out longer ones.
+/// Returns whether `cursor` refers to `key`. Also accepts the 63-bit cursors that nodes of the first release
+/// issue.
 pub(super) fn is_cursor_of(cursor: u64, namespace: u16, key: &[u8]) -> bool {
     cursor == cursor_of(namespace, key) || cursor == xxh3_64_with_seed(key, namespace.into()) >> 1
 }
 
-/// The keys behind cursors that a node has seen, by namespace.
+/// A node's cache from namespace and cursor to key.
 #[derive(Default)]
 pub struct ScanCursors {
     keys: HashMap<(u16, u64), Bytes>,
@@ -35,15 +36,15 @@ pub struct ScanCursors {
 }
 
 impl ScanCursors {
-    /// Remembers a key; answers its mark.
+    /// Caches a key and returns its cursor.
     pub(super) fn add(&mut self, namespace: u16, key: &Bytes) -> u64 {
         let cursor = cursor_of(namespace, key);
         self.remember(namespace, cursor, key);
         cursor
     }
 
-    /// Remembers a key under a cursor. Of two keys with one cursor the lower one stays: a scan that
-    /// continues behind it leaves nothing out.
+    /// Caches a key under a cursor. If two keys have the same cursor, the lower one is kept, so that a scan
+    /// resuming after it skips nothing.
     pub fn remember(&mut self, namespace: u16, cursor: u64, key: &Bytes) {
         match self.keys.entry((namespace, cursor)) {
             Entry::Occupied(known) if known.get() <= key => return,
@@ -63,7 +64,7 @@ impl ScanCursors {
         }
     }
 
-    /// The key of a cursor that is remembered.
+    /// Returns the key of a cursor, if it is cached.
     pub fn get(&self, namespace: u16, cursor: u64) -> Option<Bytes> {
         self.keys.get(&(namespace, cursor)).cloned()
     }

@@ -1,5 +1,5 @@
-//! The node's part in available namespaces: it connects coordinators and replicas with the network,
-//! the disk and the clock. It decides nothing.
+//! The service that runs available namespaces on a node. It connects coordinators and replicas to the
+//! network, the disk and the clock, and makes no protocol decisions itself.
 
 use super::counts::{self, Counts};
 use super::durable_replies::DurableReplies;
@@ -34,23 +34,23 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How long the replicas of a request may take.
+/// The time that replicas have to respond to a request.
 pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long to wait before a node is asked again that does not know the same nodes yet, or is being rebuilt.
+/// The delay before retrying a node that has a different placement or is being rebuilt.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// Hints kept for each node that is away, in bytes.
+/// The maximum size of the hints stored for each unreachable node, in bytes.
 const HINTS_BYTES_MAX: u64 = 64 << 20;
 
-/// Calls to one node that wait for a response, at most: beyond that the node counts as unresponsive
-/// at once, so that one that hangs does not fill the memory of the others.
+/// The maximum number of outstanding calls to one node. Further calls to that node fail immediately, so that
+/// a hung node cannot exhaust the memory of the others.
 const CALLS_PER_NODE_MAX: usize = 16 << 10;
 
 /// How far the clock of another node may be ahead.
 pub(super) const CLOCK_AHEAD_MS_MAX: u64 = 60_000;
 
-/// A node's part in available namespaces.
+/// The service that runs available namespaces on a node.
 pub struct LeaderlessService {
     pub(super) me: StoreId,
     pub(super) control: Control,
@@ -65,14 +65,14 @@ pub struct LeaderlessService {
     pub(super) rebuild_needed: Notify,
     pub(super) counts: Counts,
     pub(super) scan_cursors: Mutex<ScanCursors>,
-    /// What this node coordinates.
+    /// The requests that this node is coordinating.
     pub(super) in_flight: InFlight,
     /// Responses that are sent once they are durable.
     pub(super) durable_replies: DurableReplies,
     pub(super) slow_requests: SlowRequests,
-    /// Nodes to which a connection broke since it was looked at.
+    /// The nodes whose connection has broken since the last check.
     pub(super) lost_connections: (Mutex<Vec<StoreId>>, Notify),
-    /// Calls in flight, to each node.
+    /// The number of calls in flight to each node.
     calls: Mutex<HashMap<StoreId, usize>>,
     /// What is still to be handed off, if this node is being removed.
     pub(super) remaining: Mutex<Option<Remaining>>,
@@ -84,9 +84,9 @@ pub struct LeaderlessService {
     pub(super) begun_ms: u64,
     /// When the lease was last checked, in Unix milliseconds of the hybrid clock; zero before that.
     pub(super) checked_ms: AtomicU64,
-    /// The same, since this life began.
+    /// When the lease was last checked, in milliseconds of process uptime.
     pub(super) checked_at_ms: AtomicU64,
-    /// When it last met any other node, in Unix milliseconds of its hybrid clock.
+    /// When this node was last in contact with any other, in Unix milliseconds of its hybrid clock.
     pub(super) contact_ms: AtomicU64,
     /// The last heartbeat of each other node.
     pub(super) heartbeats: Mutex<PeerHeartbeats>,
@@ -94,7 +94,7 @@ pub struct LeaderlessService {
 }
 
 impl LeaderlessService {
-    /// Opens the hints that an earlier life has kept. Waits for the disk.
+    /// Creates the service, and loads the hints stored before a restart. Blocks on disk I/O.
     pub fn open(
         host: &Arc<dyn Host>,
         system: &Arc<System>,
@@ -136,7 +136,7 @@ impl LeaderlessService {
     pub fn placement(&self) -> Arc<Placement> {
         let map = self.control.map();
         let mut known = self.placement.lock();
-        // Never back to an earlier one, which another thread may have looked at.
+        // Never go back to an older map: another thread may already have installed a newer one.
         if known.0 < map.version {
             let placement = Placement::of(map.eligible().map(|(store, row)| (store, row.info.name.as_str())));
             if let (Some(row), Some(host)) = (map.nodes.get(&self.me), self.host.upgrade()) {
@@ -147,7 +147,7 @@ impl LeaderlessService {
         Arc::clone(&known.1)
     }
 
-    /// How many nodes store available namespaces; none before there is a cluster.
+    /// Returns the number of nodes that store available namespaces, or 0 before there is a cluster.
     pub fn nodes(&self) -> u32 {
         u32::try_from(self.placement().node_count()).unwrap_or(u32::MAX)
     }
@@ -172,8 +172,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Asks a replica, which may be this node's own; `None` if it does not answer, or refuses. As long as it does not know the same nodes it is
-    /// asked again and again.
+    /// Sends a request to a replica, which may be the local one. Returns `None` if the replica does not
+    /// respond or refuses. Retries until the deadline while the replica has a different placement.
     pub async fn ask(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -207,7 +207,7 @@ impl LeaderlessService {
         Some(answer)
     }
 
-    /// What this node gives next is above all that it has seen.
+    /// Advances the hybrid clock past the version in a response, so that later local versions are higher.
     pub(super) fn observe_version(&self, answer: &ReplicaResponse) {
         let version = match answer {
             ReplicaResponse::Stored { newer, .. } => *newer,
@@ -253,7 +253,7 @@ impl LeaderlessService {
         Some(CallSlot { service: self, to })
     }
 
-    /// Answers another node.
+    /// Handles a call from another node.
     pub async fn answer(self: Arc<Self>, from: StoreId, body: Bytes) -> Result<Bytes, String> {
         let (head, ask) = decode_request(body).ok_or("what is asked can't be read")?;
         let context = RequestContext {
@@ -267,8 +267,8 @@ impl LeaderlessService {
         answered.map(|answer| encode_response(&answer)).map_err(|error| error.to_string())
     }
 
-    /// Executes a request on this node's replica, and waits until the result is durable. What needs
-    /// no disk is done at once.
+    /// Executes a request on the local replica, and waits until the result is durable. Requests that need no
+    /// disk I/O are executed inline.
     pub(super) async fn answer_locally(
         self: &Arc<Self>,
         from: StoreId,
@@ -316,7 +316,7 @@ impl LeaderlessService {
         if from == self.me {
             commit.durable().await?;
         } else {
-            // Not on the thread that takes in what other nodes send.
+            // Do not sync the log on the thread that receives messages from other nodes.
             blocking(move || commit.wait()).await?;
         }
         Ok(answer)
@@ -347,7 +347,8 @@ impl LeaderlessService {
         }
     }
 
-    /// As [`LeaderlessService::answer_locally`], but blocks, and does not wait for the answer to be durable.
+    /// Like [`LeaderlessService::answer_locally`], but blocks, and does not wait for the result to be
+    /// durable.
     fn answer_waiting(
         &self,
         host: &Arc<dyn Host>,
@@ -366,7 +367,7 @@ impl LeaderlessService {
                     host.wait_for_capacity(retry_after)?;
                 }
                 Err(Refusal::Rebuilding) => return Ok((ReplicaResponse::Rebuilding, 0)),
-                // The replica first gets the current placement.
+                // Switch the replica to the current placement and retry once.
                 Err(Refusal::OtherNodes) if !handle_heartbeat => {
                     handle_heartbeat = true;
                     self.set_placement(host, &replica, false)?;
@@ -387,14 +388,15 @@ impl LeaderlessService {
         ReplicaResponse::Ahead
     }
 
-    /// Whether this node's replica of a namespace is complete; `None` if it is stale, and must not
-    /// be read. Blocks, if its trees are missing.
+    /// Returns whether the local replica of a namespace is complete, or `None` if it is stale and must not be
+    /// read. Blocks if its trees have to be created.
     pub fn is_complete(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Option<bool>> {
         let replica = self.replica(host, namespace)?;
         Ok(Some(replica.is_complete()).filter(|_| !replica.is_stale()))
     }
 
-    /// This node's part of a namespace. Blocks, if its trees are still to be made.
+    /// Returns the local replica of a namespace, opening it if necessary. Blocks if its trees have to be
+    /// created.
     pub(super) fn replica(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Arc<LeaderlessReplica>> {
         let kept = host.namespace(namespace).filter(NamespaceState::is_served);
         let id = kept.ok_or_else(|| Error::NoNamespace(namespace.to_string()))?.id;
@@ -410,14 +412,14 @@ impl LeaderlessService {
 
 /// The result of a request that was tried without the disk.
 pub(super) enum CachedResult {
-    /// May be sent once the sequence is durable.
+    /// The response, which may be sent once the sequence is durable.
     Answered(ReplicaResponse, Sequence),
     Refused(Refusal),
-    /// The disk is needed, or capacity in the store.
+    /// The request needs disk I/O or has to wait for capacity in the store.
     Slow,
 }
 
-/// One of the calls to a node.
+/// A guard that counts one outstanding call to a node until it is dropped.
 struct CallSlot<'s> {
     service: &'s LeaderlessService,
     to: StoreId,
@@ -431,12 +433,12 @@ impl Drop for CallSlot<'_> {
     }
 }
 
-/// What a write must survive, and what a read rests on.
+/// Returns the durability class that a write must reach, and that data must have before a read returns it.
 pub(super) fn durability_of(host: &Arc<dyn Host>, context: &RequestContext) -> Durability {
     host.durability(context.namespace, context.durability)
 }
 
-/// Whether there is such an available namespace.
+/// Returns whether `namespace` is an existing available namespace.
 pub(super) fn is_served(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|kept| kept.is_served())
 }
@@ -446,7 +448,7 @@ pub(super) fn keeps_siblings(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|kept| kept.keeps_siblings)
 }
 
-/// Whether a namespace was never written to here.
+/// Returns whether a namespace has never been written to on this node.
 pub(super) fn is_unused(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|kept| !kept.has_trees)
 }
@@ -466,12 +468,12 @@ pub(super) fn refused(refusal: Refusal) -> Error {
     }
 }
 
-/// The highest version that a clock of the cluster may have given by now.
+/// Returns the highest version that a correct clock in the cluster can have issued by now.
 pub(super) fn ceiling(host: &Arc<dyn Host>) -> u64 {
     ceiling_at(host, host.hybrid_clock().now_ms(host.now_ms()))
 }
 
-/// The same at another time of this node's hybrid clock, in Unix milliseconds.
+/// Like `ceiling`, but at `now_ms`, a time of this node's hybrid clock in Unix milliseconds.
 pub(super) fn ceiling_at(host: &Arc<dyn Host>, now_ms: u64) -> u64 {
     host.hybrid_clock().floor(now_ms.saturating_add(CLOCK_AHEAD_MS_MAX))
 }

@@ -16,15 +16,15 @@ use super::wire::{entry, put_entry};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Siblings kept of one key at most, and their bytes.
+/// The maximum number of siblings kept for one key, and their maximum total size.
 const SIBLINGS_MAX: usize = 16;
 const SIBLINGS_BYTES_MAX: usize = 1 << 20;
 
-/// For an entry with an unknown base, written before the namespace kept siblings. It counts as
-/// having seen everything.
+/// The base assumed for an entry that was written before the namespace kept siblings. Such an entry counts as
+/// having seen all earlier ones.
 const SAW_ALL: u64 = u64::MAX;
 
-/// What is stored beside an entry.
+/// The record stored next to an entry: its version, its base and its siblings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Siblings {
     winner: u64,
@@ -33,8 +33,8 @@ pub(super) struct Siblings {
 }
 
 impl Siblings {
-    /// Nothing in place of bytes that can't be read: the siblings are lost, the entry itself is
-    /// not.
+    /// Decodes a record. Unreadable bytes yield an empty one, which loses the siblings but not the entry
+    /// itself.
     pub(super) fn decode(mut from: Bytes) -> Siblings {
         let read = |from: &mut Bytes| Some((from.try_get_u64_le().ok()?, from.try_get_u64_le().ok()?));
         let Some((winner, base)) = read(&mut from) else { return Siblings::default() };
@@ -58,7 +58,7 @@ impl Siblings {
         (self.winner == version && version > 0).then_some(self.base)
     }
 
-    /// A digest of what is stored beside the entry of this version; zero if that is nothing.
+    /// Returns a digest of the base and siblings of the entry with this version, or zero if it has none.
     pub(super) fn digest(&self, version: u64) -> u64 {
         if self.winner != version || (self.base == SAW_ALL && self.concurrent.is_empty()) {
             return 0;
@@ -67,7 +67,7 @@ impl Siblings {
         self.concurrent.iter().fold(xxh3_64_with_seed(&self.base.to_le_bytes(), version), sum)
     }
 
-    /// Takes in an entry, beside the one that stood there before.
+    /// Merges in the entry `new`. `before` is the entry that was stored previously.
     pub(super) fn take(&mut self, new: &Entry, before: Option<Entry>) {
         let before = before.map(|entry| Entry { base: self.base_of(entry.version).or(entry.base), ..entry });
         let mut all = std::mem::take(&mut self.concurrent);
@@ -75,11 +75,11 @@ impl Siblings {
         *self = Siblings::of(all);
     }
 
-    /// The winner of some entries of a key, and those that were written at the same time. One with the winner's value is none: nothing of it is lost,
-    /// and a write that was tried again has been there before.
+    /// Determines the winner and its concurrent siblings among entries of one key. An entry with the winner's
+    /// value is not a sibling: none of its data is lost, and it may be an earlier attempt of the same write.
     pub(super) fn of(mut all: Vec<Entry>) -> Siblings {
         all.retain(|entry| !entry.shadow);
-        // Of the same version the one whose base is known.
+        // Among duplicates of a version, keep the one whose base is known.
         all.sort_by_key(|entry| std::cmp::Reverse((entry.version, entry.base.is_some())));
         all.dedup_by_key(|entry| entry.version);
         let Some(first) = all.first() else { return Siblings::default() };
@@ -89,7 +89,7 @@ impl Siblings {
             bytes += entry.value.as_ref().map_or(0, Bytes::len);
             bytes <= SIBLINGS_BYTES_MAX
         };
-        // They are kept where the winner is, whatever was asked for them.
+        // Siblings are stored on the winner's replicas, whatever `from` they were written with.
         let from = first.from;
         let siblings_digest = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
         let concurrent = siblings_digest.filter(|entry| entry.version > base && entry.value != value);
@@ -111,7 +111,7 @@ mod tests {
         (siblings.winner, siblings.concurrent.iter().map(|sibling| sibling.version).collect())
     }
 
-    /// What remains of entries that are written in this order.
+    /// Returns the record that results from writing `entries` in order.
     fn taken(entries: &[Entry]) -> Siblings {
         let (mut siblings, mut rebuild_state) = (Siblings::default(), None::<Entry>);
         for entry in entries {
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(versions(&taken(&conflict)), (20, vec![10]));
         let seen = [conflict[0].clone(), conflict[1].clone(), entry(30, Some(20))];
         assert_eq!(versions(&taken(&seen)), (30, vec![]));
-        // A sibling that comes late is not brought back.
+        // A resolved sibling that arrives late is not brought back.
         let late = [conflict[1].clone(), entry(30, Some(20)), conflict[0].clone()];
         assert_eq!(versions(&taken(&late)), (30, vec![]));
     }

@@ -1,5 +1,6 @@
-//! Whole clusters of replicas over simulated disks: partitions, skewed clocks, power loss, a wiped disk. When the faults end, replicas are equal, and
-//! no acknowledged write is lost that no later one overwrote. `SEED=n` runs one seed, `SEEDS=n` so many.
+//! A simulation of whole clusters on simulated disks, with partitions, skewed clocks, power loss and wiped
+//! disks. After the faults end, the replicas must be equal, and every acknowledged write must survive unless
+//! a later one overwrote it. `SEED=n` runs one seed, and `SEEDS=n` runs `n` seeds.
 
 mod background;
 mod change;
@@ -33,13 +34,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use world::World;
 
-/// Seeds of an ordinary run.
+/// The default number of seeds.
 const SEEDS: u64 = 6;
 
-/// Seeds that are tried to catch a fault.
+/// The maximum number of seeds tried to catch a mutation.
 const MUTATION_SEEDS: u64 = 60;
 
-/// What happens before the faults end.
+/// The number of steps before the faults end.
 const STEPS: u64 = 2500;
 
 fn seeds() -> Vec<u64> {
@@ -68,10 +69,10 @@ fn acknowledged_writes_survive_and_replicas_become_equal() {
     }
 }
 
-/// Faults that it showed: a tombstone newer than the purged ones was refused although an older
-/// value was there, and the value came back; one entry from a clock far ahead ended every
-/// comparison of its shard; a sibling written with a smaller `from` than the winner was on other
-/// replicas than the winner.
+/// This test guards against three bugs. A tombstone newer than the purged ones was rejected although an older
+/// value was present, so the value came back. One entry from a clock far ahead aborted every comparison of
+/// its shard. A sibling written with a smaller `from` than the winner was stored on different replicas than
+/// the winner.
 #[test]
 fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_suspended() {
     let mut grown = 0;
@@ -89,8 +90,8 @@ fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_s
     }
 }
 
-/// A node that never held the liveness lease after its first start counted as new at each restart,
-/// however long it had been isolated.
+/// Regression test: a node that had never held the liveness lease since its first start counted as new at
+/// each restart, however long it had been isolated.
 #[test]
 fn acknowledged_writes_survive_partitions_longer_than_the_grace_period() {
     let (mut cut, mut expired_leases) = (0, 0);
@@ -108,10 +109,10 @@ fn acknowledged_writes_survive_partitions_longer_than_the_grace_period() {
     }
 }
 
-/// Power fails everywhere as soon as a write is acknowledged.
+/// Cuts the power to all nodes as soon as a write is acknowledged.
 fn cut_power(seed: u64) {
     let mut world = World::new(seed, 3, false);
-    // A restart may find its clock 10 s ahead: a few do not reach what others refuse.
+    // Each restart can put the clock 10 s ahead. A few restarts stay below the limit that other nodes reject.
     for number in 0..4 {
         let (key, value) = (Bytes::from(format!("key{number}")), Some(Bytes::from_static(b"kept")));
         assert!(world.put(0, &key, value.clone(), 1, 1).is_some());
@@ -121,14 +122,14 @@ fn cut_power(seed: u64) {
     }
 }
 
-/// The simulated power failure came after the store was closed, which still wrote everything: the
-/// test could not fail.
+/// The simulated power failure must happen before the store is closed. Closing writes everything out, and
+/// this test could then never fail.
 #[test]
 fn what_was_acknowledged_survives_a_power_cut() {
     (0..4).for_each(cut_power);
 }
 
-/// A life of each kind.
+/// Runs one simulation of each kind.
 fn live(seed: u64) {
     if seed == 0 {
         stories::each_story_ends_well();
@@ -155,7 +156,7 @@ fn each_mutation_is_caught() {
             life.is_err()
         })
     };
-    // `FAULT=name` tries one.
+    // `FAULT=name` runs only that mutation.
     let only = std::env::var("FAULT").ok();
     let is_tried = |fault: &Mutation| only.as_ref().is_none_or(|only| *only == format!("{fault:?}"));
     let missed: Vec<Mutation> =

@@ -10,26 +10,26 @@ use kvorum_model::slot;
 use kvorum_sync::StoreId;
 use std::collections::VecDeque;
 
-/// Receives everything that another node has.
+/// The state of streaming all entries from one peer.
 pub(super) struct Stream {
     peer: StoreId,
     index: u16,
     repair: Option<ShardRepair>,
     mode: RepairMode,
     is_complete: bool,
-    /// Something there is still of the future.
+    /// The number of entries rejected because their version is still in the future.
     refused: usize,
 }
 
 /// The next step of a rebuild.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum StreamStep {
-    /// Ask that node.
+    /// Send this request to the peer.
     Send(ReplicaRequest),
-    /// The peer has nothing more. What came must be durable before [`StreamedPeer::note`] counts
-    /// it.
+    /// The peer has no more entries. The received ones must be durable before [`StreamedPeer::note`] is
+    /// called.
     Done(StreamedPeer),
-    /// It can't be, or not now.
+    /// The stream cannot be completed, at least for now.
     Failed,
 }
 
@@ -41,22 +41,22 @@ pub(super) struct StreamedPeer {
 }
 
 impl StreamedPeer {
-    /// From now on the replica has what that node had.
+    /// Records that the replica now has everything that the peer had.
     pub(super) fn note(&self, replica: &LeaderlessReplica) {
         replica.streamed(self.peer, self.is_complete);
     }
 }
 
 impl Stream {
-    /// Begins.
+    /// Starts a stream and returns its first request.
     pub(super) fn begin(peer: StoreId) -> (Stream, ReplicaRequest) {
         let mode = RepairMode { takes_over: true, ..RepairMode::default() };
         let collect = Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0 };
         (collect, ReplicaRequest::Status)
     }
 
-    /// Takes the response to the last request. `isolated_from`: entries of a stale replica above
-    /// this version were written while it was isolated, so no other node can have deleted them.
+    /// Processes the response to the last request. A stale replica's entries above version `isolated_from`
+    /// were written while it was isolated, so no other node can have deleted them.
     pub(super) fn step(
         &mut self,
         answer: ReplicaResponse,
@@ -103,45 +103,47 @@ impl Stream {
     }
 }
 
-/// Hands the entries of a shard that other nodes own to all of those, and removes them here.
+/// The state of handing off a shard: entries that belong to other nodes are copied to all of their owners and
+/// then removed locally.
 pub(super) struct Handoff {
     index: u16,
-    /// Keys up to here were looked for.
+    /// The key up to which the shard has been searched for misplaced entries.
     after: Option<Bytes>,
     more: bool,
     found: VecDeque<(Bytes, u64)>,
     one: Option<HandoffEntry>,
-    /// None is left so far.
+    /// Whether every misplaced entry so far has been handed off.
     all: bool,
 }
 
-/// An entry that moves.
+/// An entry that is being handed off.
 struct HandoffEntry {
     key: Bytes,
     entry: Entry,
-    /// Owners that are still to be asked.
+    /// The writes that remain to be sent, with their destinations.
     asks: VecDeque<(StoreId, Entry)>,
     is_refused: bool,
-    /// An owner has a newer one: this is no more than an old copy.
+    /// Whether an owner has a newer entry, which makes this copy obsolete.
     is_old: bool,
 }
 
 /// The next step of a handoff.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HandoffStep {
-    /// Ask a node.
+    /// Send this request to a node.
     Send(StoreId, ReplicaRequest),
-    /// It is over; whether none is left.
+    /// The handoff has ended. The flag is true if no misplaced entry remains.
     Done(bool),
 }
 
 impl Handoff {
-    /// Begins.
+    /// Starts the handoff of shard `index`.
     pub(super) fn begin(index: u16) -> Handoff {
         Handoff { index, after: None, more: true, found: VecDeque::new(), one: None, all: true }
     }
 
-    /// Takes in the answer to the last question (`None`: no answer, or none was asked yet). Waits for the disk.
+    /// Processes the response to the last request. `answer` is `None` if there was no response, and on the
+    /// first call. Blocks on disk I/O.
     pub(super) fn step(
         &mut self,
         answer: Option<&ReplicaResponse>,
@@ -181,10 +183,11 @@ impl Handoff {
         }
     }
 
-    /// All were asked: a copy is removed once all owners have the entry, or a newer one is known.
+    /// Finishes an entry after all owners were contacted. Removes the local copy if all owners have the
+    /// entry, or if a newer one is known.
     fn end(&mut self, one: &HandoffEntry, replica: &LeaderlessReplica) -> Result<(), Refusal> {
         if !one.is_refused || one.is_old || is_mutated(Mutation::DropsTooEarly) {
-            // If there is a newer one by now, it stays.
+            // A newer local entry written in the meantime is unaffected.
             replica.remove_copy(&one.key, &one.entry)
         } else {
             self.all = false;
@@ -193,7 +196,7 @@ impl Handoff {
     }
 }
 
-/// `None` if it is not the same any more: it is looked at next time.
+/// Prepares the handoff of a key. Returns `None` if its version has changed, leaving it for the next round.
 fn take(
     key: Bytes,
     version: u64,

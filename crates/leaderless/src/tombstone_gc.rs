@@ -1,74 +1,78 @@
-//! Up to where tombstones may be purged. Invariant: no running node can bring back what was
-//! deleted, whatever its own clock says and whichever nodes it reaches.
+//! Determines up to which time tombstones may be purged. Invariant: no running node can bring back a deleted
+//! entry, whatever its clock says and whichever nodes it can reach.
 
 use super::mutations::{Mutation, is_mutated};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Floors rise by so much at once.
+/// The granularity in which the tombstone floor rises.
 const FLOOR_STEP_MS: u64 = 60_000;
 
-/// Least timeout before a node counts as unresponsive, or takes its own lease for expired, however
-/// short the grace period is: heartbeats are sent every half minute.
+/// The minimum timeout before a node counts as unresponsive or considers its own lease expired, however short
+/// the grace period is. Heartbeats are sent only every 30 seconds.
 const TIMEOUT_MS_MIN: u64 = 60_000;
 
-/// What nodes said of themselves, each of one namespace.
+/// The last heartbeat of each peer, per namespace.
 #[derive(Debug, Default)]
 pub(super) struct PeerHeartbeats(BTreeMap<(u16, StoreId), PeerHeartbeat>);
 
 /// A heartbeat of a node whose replica is not stale.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PeerHeartbeat {
-    /// Its time, in Unix milliseconds.
+    /// The sender's time, in Unix milliseconds.
     pub(super) now_ms: u64,
-    /// It has compared all that it holds with what this node held at that time of this node's.
+    /// The sender has compared its data with everything that this node held at this time, by this node's
+    /// clock.
     pub(super) seen_ms: u64,
-    /// When it arrived, since this start of the process.
+    /// When the heartbeat arrived, in milliseconds of process uptime.
     pub(super) after_ms: u64,
 }
 
 /// This node's own time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LocalTime {
-    /// Its hybrid clock when its life began, in Unix milliseconds, and now.
+    /// The hybrid time at process start and now, in Unix milliseconds.
     pub(super) begun_ms: u64,
     pub(super) now_ms: u64,
     /// How long the process has been up, by the monotonic clock.
     pub(super) uptime_ms: u64,
-    /// How long deletions are kept.
+    /// The tombstone grace period.
     pub(super) grace_ms: u64,
 }
 
 impl LocalTime {
-    /// How long a node may be silent before others go on without it.
+    /// Returns how long a node may be silent before the others purge tombstones without it.
     pub(super) fn timeout_ms(self) -> u64 {
         self.grace_ms.max(TIMEOUT_MS_MIN)
     }
 
-    /// How long a node may be without contact before it counts itself as stale: less than the
-    /// timeout of the others, so that it does so before any of them purges, though their clocks do
-    /// not run alike.
+    /// Returns how long a node may be without contact before it considers itself stale. This is shorter than
+    /// the timeout, so that the node becomes stale before any other node purges, even if their clocks run at
+    /// different rates.
     pub(super) fn lease_ms(self) -> u64 {
         self.timeout_ms() - self.clock_margin_ms()
     }
 
-    /// What several nodes say belongs together if it was said within this time.
+    /// Returns the margin for clock drift. Reports from several nodes are combined only if they were made
+    /// within this time.
     pub(super) fn clock_margin_ms(self) -> u64 {
         self.timeout_ms() / 16
     }
 }
 
-/// More than half of so many nodes.
+/// Returns the size of a majority of `nodes` nodes.
 fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// So many others at least must have heard a node of late, of so many nodes in all: then those that miss it can't be more than half.
+/// Returns how many peers must have heard from a node recently, in a cluster of `nodes` nodes, so that no
+/// majority can suspect it.
 pub(super) fn peers_needed(nodes: usize) -> usize {
     nodes.saturating_sub(majority(nodes))
 }
 
-/// Whom more than half of so many nodes miss; `missed`: whom each of them misses that was asked.
+/// Returns the nodes that a majority of `nodes` nodes suspect. `missed` holds the suspects of each node that
+/// was asked.
 pub(super) fn unresponsive(nodes: usize, missed: &[Vec<StoreId>]) -> BTreeSet<StoreId> {
     let mut by: BTreeMap<StoreId, usize> = BTreeMap::new();
     for store in missed.iter().flatten() {
@@ -84,7 +88,7 @@ impl PeerHeartbeats {
         self.0.insert((namespace, store), heartbeat);
     }
 
-    /// Those of the others that have been silent for so long that they may be away.
+    /// Returns the nodes among `others` that have been silent for at least the timeout.
     pub(super) fn suspected(&self, namespace: u16, others: &[StoreId], local: LocalTime) -> Vec<StoreId> {
         let is_silent = |store: &StoreId| {
             let heartbeat = self.0.get(&(namespace, *store));
@@ -95,10 +99,12 @@ impl PeerHeartbeats {
         others.iter().copied().filter(is_silent).collect()
     }
 
-    /// Tombstones up to this time (Unix milliseconds) may be purged; `None` as long as a node that
-    /// is not `unresponsive` has sent no heartbeat. All the others have seen them for the grace
-    /// period, by the earliest clock of all, so that a clock that was set forward purges nothing.
-    /// An unresponsive node delays nothing: it is stale when it is back.
+    /// Returns the time, in Unix milliseconds, up to which tombstones may be purged. Returns `None` while any
+    /// node that is not `unresponsive` has yet to send a heartbeat.
+    ///
+    /// All responsive nodes have seen those tombstones for the grace period, measured by the earliest clock,
+    /// so that a clock that was set forward purges nothing. An unresponsive node does not delay purging,
+    /// because it will be stale when it returns.
     pub(super) fn purge_upto_ms(
         &self,
         namespace: u16,
@@ -116,7 +122,7 @@ impl PeerHeartbeats {
             since_ms = local.now_ms;
         }
         let purge_upto_ms = since_ms.saturating_sub(local.grace_ms);
-        // Rounded, so that replicas mostly purge the same.
+        // Round down, so that replicas usually purge the same tombstones.
         Some(purge_upto_ms - purge_upto_ms % FLOOR_STEP_MS.min(local.grace_ms / 4).max(1))
     }
 }
@@ -195,7 +201,7 @@ mod tests {
         for nodes in 1..=64 {
             let missed_by_at_most = nodes - 1 - peers_needed(nodes);
             assert!(missed_by_at_most < majority(nodes), "{nodes}");
-            // And no fewer would do, where there are others at all.
+            // The bound is tight whenever any peers are needed.
             assert!(peers_needed(nodes) == 0 || missed_by_at_most + 1 >= majority(nodes), "{nodes}");
         }
     }

@@ -1,6 +1,5 @@
-//! Wakes many tasks of another thread's runtime with one system call. A runtime that sleeps is
-//! woken by a write to a file handle, for each task; here only one task is woken that way, and
-//! wakes the others.
+//! Wakes many tasks of another thread's runtime with one system call. Waking a task on a sleeping runtime
+//! costs a write to a file descriptor. Here only one task is woken that way, and it wakes the others.
 
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -8,7 +7,8 @@ use std::sync::Arc;
 use std::task::Waker;
 use tokio::sync::Notify;
 
-/// Tasks to be woken by a task of their own runtime. As many as wait at most.
+/// A queue of tasks to be woken by a task on their own runtime. Its length is bounded by the number of
+/// waiting tasks.
 #[derive(Debug, Default)]
 pub(super) struct Wakeups {
     state: Mutex<State>,
@@ -18,7 +18,7 @@ pub(super) struct Wakeups {
 #[derive(Debug, Default)]
 struct State {
     wakers: Vec<Waker>,
-    /// Its runtime has ended, or never was: its wakeups are not read.
+    /// Whether the runtime has shut down or never ran, so that nothing drains the queue.
     closed: bool,
 }
 
@@ -26,7 +26,7 @@ thread_local! {
     static OWN: RefCell<Option<Arc<Wakeups>>> = const { RefCell::new(None) };
 }
 
-/// Closes the mailbox however its task ends.
+/// Closes the queue when its delivery task ends, for whatever reason.
 struct Open(Arc<Wakeups>);
 
 impl Drop for Open {
@@ -40,7 +40,7 @@ impl Drop for Open {
 }
 
 impl Wakeups {
-    /// That of this thread. To be called where tokio runs.
+    /// Returns the current thread's queue. Must be called within a Tokio runtime.
     pub(super) fn of_thread() -> Arc<Wakeups> {
         OWN.with_borrow_mut(|local| match local {
             Some(wakeups) if !wakeups.state.lock().closed => Arc::clone(wakeups),
@@ -52,7 +52,7 @@ impl Wakeups {
         })
     }
 
-    /// Wakes a task of the mailbox's runtime soon.
+    /// Schedules a wakeup for a task on the queue's runtime.
     pub(super) fn wake(&self, waker: Waker) {
         let mut state = self.state.lock();
         if state.closed {

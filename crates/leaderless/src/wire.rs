@@ -7,41 +7,42 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvorum_engine::Durability;
 use kvorum_sync::StoreId;
 
-/// What a node asks of another.
+/// A request from one node to another node's replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
 pub enum ReplicaRequest {
     /// Store this entry, unless there is a newer one.
     Write { key: Bytes, entry: Entry, reason: WriteReason },
-    /// The entry of this key, for a request that asks `from` replicas and needs `ack` answers.
+    /// Read the entry of this key, for a client request that asks `from` replicas and needs `ack` responses.
     Read { key: Bytes, ack: u8, from: u8 },
-    /// Digests of the slots of a shard, as far as both nodes store them.
+    /// Return the digests of a shard's slots, covering the entries that both nodes should store.
     Digests { index: u16 },
-    /// Keys and versions of some slots of a shard, or of all if none is named, behind a key, in key order.
+    /// List the keys and versions of a shard after `after`, in key order. Only keys in `slots` are listed,
+    /// unless `slots` is empty.
     List { index: u16, slots: Vec<u16>, after: Option<Bytes> },
-    /// The entries of these keys of a shard; the answer may have fewer of them, if they are large.
+    /// Fetch the entries of these keys of a shard. The response may contain fewer entries if they are large.
     Fetch { index: u16, keys: Vec<Bytes> },
-    /// The state of the replica.
+    /// Return the state of the replica.
     Status,
-    /// A heartbeat: the sender's replica is not stale at this time of its clock, and has compared
-    /// all that the receiver had at `seen_ms` of the receiver's clock. Unix milliseconds.
+    /// A heartbeat. The sender's replica is not stale at `now_ms` of its own clock, and has compared
+    /// everything that the receiver had at `seen_ms` of the receiver's clock. Both are in Unix milliseconds.
     Heartbeat { now_ms: u64, seen_ms: u64 },
-    /// Entries behind a key, or with it if it is the first, in key order up to `end` (exclusive), deletions too: as many as an answer holds, none at
-    /// the end.
+    /// Read one page of entries in key order, including tombstones, from `from` (exclusive unless `is_first`)
+    /// to `end` (exclusive). An empty page marks the end.
     Range { from: Bytes, is_first: bool, end: Option<Bytes> },
-    /// Digests of the slots of a shard, as far as the receiver and another node both store them.
+    /// Return the digests of a shard's slots, covering the entries that both the receiver and `peer` should
+    /// store.
     DigestsWith { index: u16, peer: StoreId },
-    /// Of a strong namespace: the applied index of a replica, and the digest of its data at a
-    /// version, without what has expired by then.
+    /// For a strong namespace, return the replica's applied index and the digest of its data at version `at`,
+    /// excluding entries that have expired by `expired_ms`.
     StrongDigest { index: u16, at: Option<u64>, expired_ms: u64 },
-    /// The entry of a key, and those that were written at the same time; `ack` and `from` as of a read.
+    /// Read the entry of a key and its siblings. `ack` and `from` are as for `Read`.
     Siblings { key: Bytes, ack: u8, from: u8 },
-    /// As `Range`, but keys without their values, and no more than so many.
+    /// Like `Range`, but return at most `most` keys and no values.
     Keys { from: Bytes, is_first: bool, end: Option<Bytes>, most: u16 },
-    /// The key of a scan cursor: if the node remembers it or, with `search`, has a key of this
-    /// cursor.
+    /// Resolve a scan cursor to its key, from the node's cache or, if `search` is set, by scanning its keys.
     KeyOfCursor { cursor: u64, search: bool },
-    /// Some key of this replica, by these dice.
+    /// Return a random key of the replica, chosen with `seed`.
     RandomKey { seed: u64 },
 }
 
@@ -51,9 +52,9 @@ pub enum ReplicaRequest {
 pub enum WriteReason {
     /// A client waits for `ack` replicas.
     Client { ack: u8 },
-    /// The replica is behind.
+    /// The replica is out of date.
     Repair,
-    /// It is to be kept here from now on, where other nodes kept it before: however old it is, it was not deleted.
+    /// The entry is moving to a new owner. It is known not to be deleted, however old it is.
     Move,
 }
 
@@ -73,38 +74,39 @@ impl WriteReason {
 pub enum ReplicaResponse {
     /// The entry, or a newer one, is durable here.
     Stored {
-        /// The newer one's version; zero if there is none.
+        /// The version of the newer entry, or zero if there is none.
         newer: u64,
-        /// `from` of the entry that stood here before, if that is larger: there are copies that the new one must replace.
+        /// The `from` of the previous entry if it is larger, or zero. It means that further replicas have
+        /// copies that the new entry must replace.
         wider: u8,
     },
     /// The entry, if there is one.
     Found(Option<Entry>),
-    /// Slots that are not empty, and digests of their keys and versions.
+    /// The non-empty slots, with digests of their keys and versions.
     Digests(Vec<(u16, u64)>),
-    /// Keys and versions; whether there are more behind them.
+    /// A page of keys and versions, and whether more follow.
     List { listed: Vec<KeyVersion>, more: bool },
-    /// Entries.
+    /// Keys with their entries.
     Fetched(Vec<(Bytes, Entry)>),
-    /// Nothing was done: the replica knows other nodes of the cluster than the caller.
+    /// The request was not executed, because the replica's placement differs from the caller's.
     OtherNodes,
     /// The state of the replica.
     Status(ReplicaStatus),
     /// The heartbeat was received.
     HeartbeatAck {
-        /// Its time, in Unix milliseconds.
+        /// The responder's time, in Unix milliseconds.
         now_ms: u64,
-        /// It never held anything.
+        /// Whether the responder has never stored data for the namespace.
         is_unused: bool,
-        /// Those of whom it has heard nothing for so long that they may be away.
+        /// The nodes that the responder has not heard from within the timeout.
         suspected: Vec<StoreId>,
     },
-    /// The replica is incomplete or stale: its answer does not count. A write was done all the
-    /// same.
+    /// The replica is incomplete or stale, so its response does not count. A write was still applied.
     Rebuilding,
-    /// Nothing was done: the clock of the node that gave the version is too far ahead.
+    /// The request was not executed, because its version comes from a clock that is too far ahead.
     Ahead,
-    /// A member's checkpoint, and the digest asked for; none if it is not there yet, or knows no more.
+    /// The replica's applied index and the requested digest. The digest is `None` if the replica has not
+    /// reached that version or no longer retains it.
     StrongDigest { checkpoint: u64, digest: Option<u64> },
     /// A key, if there is one.
     Key(Option<Bytes>),
@@ -115,11 +117,11 @@ pub enum ReplicaResponse {
 pub struct ReplicaStatus {
     /// Tombstones up to this version may have been purged.
     pub floor: u64,
-    /// It is stale.
+    /// Whether the replica may have entries that were deleted while it was isolated.
     pub is_stale: bool,
-    /// It is complete.
+    /// Whether the replica has all entries that it should store.
     pub is_complete: bool,
-    /// It never held anything.
+    /// Whether the replica has never stored any data.
     pub is_unused: bool,
 }
 
@@ -130,28 +132,29 @@ pub struct KeyVersion {
     pub key: Bytes,
     /// The version of its entry.
     pub version: u64,
-    /// As [`Entry::from`].
+    /// See [`Entry::from`].
     pub from: u8,
-    /// As [`Entry::shadow`].
+    /// See [`Entry::shadow`].
     pub shadow: bool,
     /// A digest of its siblings; zero if there are none.
     pub siblings_digest: u64,
 }
 
-/// A part of what other nodes sent is missing or does not make sense.
+/// The result of decoding; `None` if the input is truncated or invalid.
 type Read<T> = Option<T>;
 
 /// The header of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RequestHeader {
     pub(crate) namespace: u16,
-    /// The print of the caller's [`Placement`](super::Order).
+    /// The fingerprint of the caller's [`Placement`](super::Placement).
     pub(crate) nodes: u64,
-    /// What a write must survive before it is answered, if the client asked for something; the namespace may ask for more.
+    /// The durability class that the client requested for a write, if any. The namespace may require a
+    /// stronger one.
     pub(crate) durability: Option<Durability>,
 }
 
-/// A client's `ack` is in this byte, or one of these.
+/// The reason byte holds either a client's `ack` or one of these two values.
 const REASON_REPAIR: u8 = 0;
 const REASON_MOVE: u8 = 255;
 
@@ -230,7 +233,7 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
     to.freeze()
 }
 
-/// `None` for bytes that are nothing of the kind.
+/// Decodes a request, or returns `None` if the bytes are malformed.
 pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaRequest)> {
     let (namespace, nodes) = (from.try_get_u16_le().ok()?, from.try_get_u64_le().ok()?);
     let durability = *DURABILITIES.get(usize::from(from.try_get_u8().ok()?))?;
@@ -359,7 +362,7 @@ pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
     to.freeze()
 }
 
-/// `None` for bytes that are no answer.
+/// Decodes a response, or returns `None` if the bytes are malformed.
 pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
     let answer = match from.try_get_u8().ok()? {
         0 => ReplicaResponse::Stored { newer: from.try_get_u64_le().ok()?, wider: from.try_get_u8().ok()? },
@@ -414,7 +417,7 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
     from.is_empty().then_some(answer)
 }
 
-/// Version, `from`, flags, length of the value.
+/// The minimum size of an encoded entry: version, `from`, flags and value length.
 const ENTRY_BYTES_MIN: usize = 14;
 
 pub(super) fn put_entry(entry: &Entry, to: &mut BytesMut) {
@@ -456,7 +459,7 @@ fn copies(from: u8) -> Read<u8> {
     (1..=COPIES_MAX).contains(&from).then_some(from)
 }
 
-/// `ack` and `from`.
+/// Decodes `ack` and `from`.
 fn quorum(from: &mut Bytes) -> Read<(u8, u8)> {
     Some((copies(from.try_get_u8().ok()?)?, copies(from.try_get_u8().ok()?)?))
 }
@@ -482,8 +485,8 @@ fn put_all<T>(all: &[T], to: &mut BytesMut, put: impl Fn(&T, &mut BytesMut)) {
     all.iter().for_each(|one| put(one, to));
 }
 
-/// A count of elements that take `least` bytes each: never more than the rest of the input can
-/// hold.
+/// Decodes a count followed by that many elements of at least `least` bytes each. Rejects a count that the
+/// remaining input cannot hold.
 fn all<T>(from: &mut Bytes, least: usize, get: impl Fn(&mut Bytes) -> Read<T>) -> Read<Vec<T>> {
     let count = from.try_get_u32_le().ok()? as usize;
     (count.saturating_mul(least) <= from.len()).then_some(())?;

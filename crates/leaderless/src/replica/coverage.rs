@@ -1,11 +1,12 @@
-//! What an incomplete replica lacks, and which requests count it all the same.
+//! Tracks what an incomplete replica is missing, and for which requests it may count nevertheless.
 //!
-//! A new owner of a slot replaces a previous one. Until it has the entries it must not count: a
-//! read through it might miss a write that was acknowledged by the previous owners, and a write
-//! that it acknowledges might be missed by a read among those. A request with `ack` of `from`
-//! allows that `from - ack` replicas miss an entry. So the new owner counts for reads as soon as it
-//! was rebuilt from all but so many of the possible owners of the slot, and for writes as soon as
-//! all but so many have left the previous placement.
+//! A new owner of a slot replaces a previous one, and must not count towards `ack` before it has the entries.
+//! Otherwise a read through it might miss a write that the previous owners acknowledged, and a write that it
+//! acknowledges might be missed by a read from the previous owners.
+//!
+//! A request with `ack` of `from` tolerates `from - ack` replicas that miss an entry. The new owner therefore
+//! counts for reads once it has been rebuilt from all but `from - ack` of the slot's possible owners, and for
+//! writes once all but `from - ack` of them have left the previous placement.
 
 use super::super::Placement;
 use super::super::mutations::{Mutation, is_mutated};
@@ -14,16 +15,16 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::*};
 
-/// How a replica begins, in its life or among other nodes.
+/// The state of a replica when it is opened or its placement changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StartState {
-    /// It lacks entries that other nodes have.
+    /// The replica lacks entries that other nodes have.
     pub(crate) is_incomplete: bool,
-    /// It may have entries that were deleted meanwhile.
+    /// The replica may have entries that were deleted meanwhile.
     pub(crate) is_stale: bool,
 }
 
-/// A request that a replica may count for.
+/// The parameters of a request that decide whether a replica counts for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CountedRequest {
     pub(super) slot: u16,
@@ -34,44 +35,44 @@ pub(super) struct CountedRequest {
 
 #[derive(Default)]
 struct CoverageState {
-    /// Nodes from which it is still to be rebuilt.
+    /// Nodes whose data has not been streamed yet.
     not_streamed: BTreeSet<StoreId>,
-    /// These may still answer requests among the nodes that were before.
+    /// Nodes that may still be serving requests under the previous placement.
     unaware: BTreeSet<StoreId>,
-    /// Nodes from which it was rebuilt while they were incomplete themselves.
+    /// Nodes that were streamed while they were incomplete themselves.
     partial: BTreeSet<StoreId>,
     /// Nodes that are complete in the current placement: no other node answers as a previous owner
     /// in their stead.
     complete: BTreeSet<StoreId>,
-    /// The nodes, by their names, among which the replica had all that it should.
+    /// The name hashes of the placement under which the replica was last complete.
     before: Vec<u64>,
-    /// Nodes that have left with the only copy that they had, perhaps of slots that this node now
+    /// The number of nodes that left without handing off their copies, possibly of slots that this node now
     /// owns.
     removed: usize,
     is_stale: bool,
 }
 
-/// The sources of an incomplete replica.
+/// The nodes from which an incomplete replica is rebuilt.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
     /// All other nodes that have not left.
     pub(crate) others: Vec<StoreId>,
-    /// How many have left whose slots this one may own now.
+    /// The number of nodes that have left and whose slots this node may own now.
     pub(crate) removed: usize,
 }
 
 /// The state of an incomplete replica.
 #[derive(Default)]
 pub(super) struct Coverage {
-    /// Anything at all: most requests look no further.
+    /// A flag that is read without the lock, so that requests to a complete replica need not take it.
     is_incomplete: AtomicBool,
     is_stale: AtomicBool,
     state: Mutex<CoverageState>,
 }
 
 impl Coverage {
-    /// The replica is incomplete, or complete as before. `before`: the names of the nodes among
-    /// which it was complete.
+    /// Starts tracking a rebuild if `start_state` is incomplete, and otherwise changes nothing. `before`
+    /// holds the name hashes of the placement under which the replica was last complete.
     pub(super) fn begin(&self, start_state: StartState, sources: &Sources, before: Vec<u64>) {
         if start_state.is_incomplete {
             let mut state = self.state.lock();
@@ -85,7 +86,7 @@ impl Coverage {
         }
     }
 
-    /// The replica is stale. `names`: of the nodes in its placement.
+    /// Marks the replica as stale. `names` holds the name hashes of its placement.
     pub(super) fn mark_stale(&self, sources: &Sources, names: Vec<u64>) {
         let before = if self.is_complete() { names } else { self.state.lock().before.clone() };
         self.begin(StartState { is_incomplete: true, is_stale: true }, sources, before);
@@ -97,7 +98,7 @@ impl Coverage {
         self.is_incomplete.store(!state.not_streamed.is_empty(), Release);
     }
 
-    /// A node has the current placement, or is also complete.
+    /// Records that `store` uses the current placement, and whether its replica is complete.
     pub(super) fn set_aware(&self, store: StoreId, is_complete: bool) {
         if self.is_incomplete.load(Acquire) {
             let mut state = self.state.lock();
@@ -108,7 +109,7 @@ impl Coverage {
         }
     }
 
-    /// All that this node has is here, or it has left for good.
+    /// Records that all data of node `from` has been received, or that the node has left permanently.
     pub(super) fn streamed(&self, from: StoreId, is_complete: bool) {
         let mut state = self.state.lock();
         state.unaware.remove(&from);
@@ -129,7 +130,7 @@ impl Coverage {
         !self.is_incomplete.load(Acquire)
     }
 
-    /// Nodes from which it is still to be rebuilt.
+    /// Returns the nodes whose data has not been streamed yet.
     pub(super) fn not_streamed(&self) -> Vec<StoreId> {
         self.state.lock().not_streamed.iter().copied().collect()
     }
@@ -139,7 +140,7 @@ impl Coverage {
         self.state.lock().unaware.iter().copied().collect()
     }
 
-    /// Whether the answer of `me` to a request counts.
+    /// Returns whether the response of node `me` counts towards the request's `ack`.
     pub(super) fn is_counted(&self, request: CountedRequest, placement: &Placement, me: StoreId) -> bool {
         let CountedRequest { slot, ack, from, is_read } = request;
         if self.is_complete()
@@ -154,7 +155,7 @@ impl Coverage {
             return true;
         }
         let is_missed = |store: &StoreId| {
-            // An incomplete node can't answer for the others.
+            // Data streamed from an incomplete node does not stand in for that of the others.
             missing.contains(store) || (is_read && state.partial.contains(store))
         };
         if kept && state.before == placement.names() {
@@ -166,7 +167,7 @@ impl Coverage {
         if is_mutated(Mutation::OwnersAnswerAtOnce) && !state.before.is_empty() && !state.is_stale {
             return true;
         }
-        // A node that is in the placement no more may have owned the slot.
+        // A node that is no longer in the placement may have owned the slot.
         let mut missed = missing.iter().filter(|store| !placement.has(**store)).count();
         missed += if is_read { state.removed } else { 0 };
         let mut known = 0;
@@ -223,7 +224,7 @@ mod tests {
 
     #[test]
     fn an_incomplete_replica_is_no_source_for_others() {
-        // Five nodes, of which the fifth is as new as the fourth.
+        // Five nodes, of which the fourth and fifth are both new.
         let (coverage, placement) = (coverage(&[1, 2, 3, 5]), placement(5));
         for (store, is_complete) in [(1, true), (2, true), (5, false)] {
             coverage.streamed(StoreId(store), is_complete);
@@ -297,11 +298,11 @@ mod tests {
         assert!(write(3) && !coverage.is_complete() && coverage.unaware().is_empty());
     }
 
-    /// Of two nodes that joined at the same time each took the other for a previous owner of the
-    /// slot. A write counted that readers at the previous owners could miss.
+    /// Regression test: two nodes that joined at the same time each took the other for a previous owner of
+    /// the slot. A write was then counted although readers at the previous owners could miss it.
     #[test]
     fn a_node_that_joined_at_the_same_time_is_not_a_previous_owner() {
-        // Five nodes, of which the fifth is as new as the fourth.
+        // Five nodes, of which the fourth and fifth are both new.
         let (coverage, placement) = (coverage(&[1, 2, 3, 5]), placement(5));
         let fourth_then_fifth = |slot: &u16| placement.preference_list(*slot).starts_with(&[NEW, StoreId(5)]);
         let slot = (0..).find(fourth_then_fifth).unwrap();

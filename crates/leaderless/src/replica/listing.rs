@@ -1,4 +1,4 @@
-//! A replica's entries in key order, over all its shards: for ranges and scans of the cluster.
+//! Reads a replica's entries in key order across all of its shards, for cluster-wide ranges and scans.
 
 use super::{FETCHED_BYTES, LISTED_MAX, LeaderlessReplica, Refusal, entry_of};
 use crate::scan_cursors::is_cursor_of;
@@ -10,12 +10,12 @@ use kvorum_engine::{Direction, Sequence, Tree, View};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Keys without values that an answer has at most.
+/// The maximum number of keys in a keys-only response.
 pub const KEYS_MAX: u16 = 4096;
 
 impl LeaderlessReplica {
-    /// Entries of all shards in key order, tombstones too: as many as a response holds. With
-    /// `keys`, at most so many, and without their values (an empty one in their place).
+    /// Returns one page of entries from all shards in key order, including tombstones. If `keys` is set,
+    /// returns at most that many entries and replaces their values with empty ones.
     pub(super) fn range(
         &self,
         from: &[u8],
@@ -63,7 +63,7 @@ impl LeaderlessReplica {
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
 
-    /// The first key of this mark, deleted or not: goes over all keys until it is found.
+    /// Returns the first key, deleted or not, that hashes to `cursor`. Scans all keys until it finds one.
     pub(super) fn key_of_cursor(&self, cursor: u64) -> Result<Option<Bytes>, Refusal> {
         let namespace = self.namespace.id();
         for tree in &self.trees {
@@ -80,7 +80,7 @@ impl LeaderlessReplica {
         Ok(None)
     }
 
-    /// A key at random; none if there is none.
+    /// Returns a random key, or `None` if the replica has no keys.
     pub(super) fn draw_key(&self, seed: u64) -> Result<Option<Bytes>, Refusal> {
         let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.store.snapshot());
         let trees: Vec<&Tree> = self.trees.iter().collect();

@@ -1,4 +1,4 @@
-//! Lists, ranges and digests of what a replica holds.
+//! Reads of a replica's contents for anti-entropy and handoff: entries, key lists and digests.
 
 use super::super::siblings::Siblings;
 use super::*;
@@ -19,7 +19,8 @@ impl LeaderlessReplica {
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
 
-    /// Keys and versions of some slots, or of all if none is named, behind `after` and up to `upto`, in key order: at most [`LISTED_MAX`] of them.
+    /// Returns up to [`LISTED_MAX`] keys and versions in key order, after `after` and up to `upto`. Only keys
+    /// in `slots` are listed, unless `slots` is empty.
     pub(crate) fn list(
         &self,
         index: u16,
@@ -43,7 +44,7 @@ impl LeaderlessReplica {
         Ok(listed)
     }
 
-    /// Digests of the slots that this node and `peer` both keep entries of: of those entries that both should have.
+    /// Returns a digest for each slot, covering the entries that both this node and `peer` should store.
     pub(crate) fn digests(
         &self,
         index: u16,
@@ -81,7 +82,8 @@ impl LeaderlessReplica {
         Ok(shared.into_iter().collect())
     }
 
-    /// Entries, deletions too, that others keep and this node does not, behind a key: at most [`LISTED_MAX`] keys with their versions.
+    /// Returns the keys and versions of up to [`LISTED_MAX`] entries after `after`, including tombstones,
+    /// that this node has but should not store.
     pub(crate) fn misplaced(
         &self,
         index: u16,
@@ -103,7 +105,7 @@ impl LeaderlessReplica {
         Ok(misplaced)
     }
 
-    /// Goes over keys and versions in key order, as long as `take` says so.
+    /// Passes keys and versions to `take` in key order, until it returns false.
     fn scan(
         &self,
         index: u16,
@@ -153,12 +155,12 @@ impl LeaderlessReplica {
         Ok(())
     }
 
-    /// The entry of a key, with its base, and its siblings.
+    /// Returns the entry of a key, including its base version, followed by its siblings.
     pub(crate) fn entries(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
         self.get(key)?.map_or(Ok(Vec::new()), |found| self.entries_of(key, found))
     }
 
-    /// As [`LeaderlessReplica::entries`]: what another replica is given.
+    /// Returns the entries to send to another replica, which are those of [`LeaderlessReplica::entries`].
     pub(crate) fn handed(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
         let mut entries = self.entries(key)?;
         if is_mutated(Mutation::SiblingsStay) {

@@ -1,26 +1,28 @@
-//! Versions that a wrong clock gave are moved back, once it is right again.
+//! Moves the versions issued by a wrong clock back in time, once the clock is correct again.
 
 use super::*;
 
-/// Entries that are moved by one batch.
+/// The number of entries collected for correction at a time.
 const MOVED_AT_ONCE: usize = 256;
 
-/// How versions are moved.
+/// A correction to apply to versions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VersionShift {
-    /// Those above this one.
+    /// Only versions above this one are corrected.
     pub(crate) above: u64,
-    /// By so much.
+    /// The amount to subtract.
     pub(crate) back: u64,
 }
 
 impl LeaderlessReplica {
-    /// Versions above this one were given by a wrong clock: whatever is written now is newer. `u64::MAX`: there are none.
+    /// Declares that versions above `version` come from a wrong clock, so that any new write replaces them.
+    /// `u64::MAX` means that there are none.
     pub(crate) fn set_wrong_above(&self, version: u64) {
         self.wrong_above.store(version, Release);
     }
 
-    /// The version that was found of a key, unless a wrong clock gave it: then `batch` retracts it.
+    /// Returns `found`, unless its version comes from a wrong clock. In that case, adds its retraction to
+    /// `batch` and returns `None`.
     pub(super) fn without_wrong_version(
         &self,
         key: &[u8],
@@ -36,9 +38,8 @@ impl LeaderlessReplica {
         None
     }
 
-    /// Corrects the versions of entries. They keep their order, and stay above what was written
-    /// before the clock was wrong. Answers the highest version that needed no correction. Waits for
-    /// the disk.
+    /// Corrects the versions of entries. They keep their order, and stay above the versions written before
+    /// the clock went wrong. Returns the highest version that needed no correction. Blocks on disk I/O.
     pub(crate) fn restamp(&self, shift: VersionShift) -> Result<u64, Refusal> {
         let mut highest = 0;
         for (index, tree) in (0..).zip(&self.trees) {
@@ -70,13 +71,13 @@ impl LeaderlessReplica {
 
     fn move_back(&self, tree: &Tree, keys: &[Bytes], shift: VersionShift) -> Result<(), Refusal> {
         for key in keys {
-            // Read once more, by itself: a large value is in memory alone.
+            // Read each entry again individually, so that only one large value is in memory at a time.
             let found = tree.get(key, &View::newest())?.filter(|found| found.version > shift.above);
             let Some(found) = found else { continue };
             let (is_value, version) = (found.is_value(), found.version - shift.back);
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
             let mut batch = Batch::new();
-            // However old it is: it was not deleted.
+            // The entry was not deleted, so accept it even below the tombstone floor.
             batch.take_over();
             batch.retract(tree, key, found.version);
             if is_value {
@@ -84,7 +85,7 @@ impl LeaderlessReplica {
             } else {
                 batch.delete(tree, key, version, attributes);
             }
-            // If this is lost, it is found once more.
+            // If this write is lost, the wrong version is found and corrected again.
             drop(self.store.write_waiting(&batch, SAFE)?);
         }
         Ok(())

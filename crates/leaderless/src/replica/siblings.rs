@@ -4,11 +4,12 @@ use super::super::siblings::Siblings;
 use super::*;
 use parking_lot::MutexGuard;
 
-/// Locks for the keys of a replica: with siblings a write reads first.
+/// The number of striped key locks in a replica. They are needed because a write with siblings is a
+/// read-modify-write.
 pub(super) const STRIPES: usize = 64;
 
 impl LeaderlessReplica {
-    /// Whether the namespace keeps siblings.
+    /// Sets whether the namespace keeps siblings.
     pub(crate) fn set_keeps_siblings(&self, keeps: bool) {
         self.keeps_siblings.store(keeps, Relaxed);
     }
@@ -17,12 +18,12 @@ impl LeaderlessReplica {
         self.keeps_siblings.load(Relaxed)
     }
 
-    /// Held while siblings of a key are read and written.
+    /// Locks the stripe of `key`. The lock is held while the key's siblings are read and written.
     pub(super) fn stripe(&self, key: &[u8]) -> Option<MutexGuard<'_, ()>> {
         self.stripes.get(usize::from(slot(key)) % STRIPES).map(Mutex::lock)
     }
 
-    /// As `write`, and stores entries as siblings that were written concurrently.
+    /// Like `write`, but also stores concurrently written entries as siblings.
     pub(super) fn write_with_siblings(
         &self,
         key: &[u8],
@@ -53,7 +54,7 @@ impl LeaderlessReplica {
         self.keep(key, entry, reason, placement, version, batch)
     }
 
-    /// An entry with its base, where that is known.
+    /// Fills in the base version of an entry, if it is known.
     pub(super) fn with_base(&self, key: &[u8], entry: Entry) -> Result<Entry, Refusal> {
         if !self.keeps_siblings() {
             return Ok(entry);
@@ -62,7 +63,7 @@ impl LeaderlessReplica {
         Ok(Entry { base, ..entry })
     }
 
-    /// The entry of a key with its base, and those that were written at the same time.
+    /// Returns the entry of a key, including its base version, followed by its siblings.
     pub(super) fn entries_of(&self, key: &[u8], found: Found) -> Result<Vec<Entry>, Refusal> {
         let entry = entry_of(found);
         if !self.keeps_siblings() {

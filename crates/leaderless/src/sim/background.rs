@@ -7,7 +7,7 @@ use super::*;
 use crate::streaming::{Handoff, HandoffStep, Stream, StreamStep};
 use crate::tombstone_gc::LocalTime;
 
-/// What is in flight, one of a kind at a time.
+/// Identifies a background operation. A node runs at most one for each value at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Background {
     ShardRepair(StoreId, u16),
@@ -15,7 +15,7 @@ pub(super) enum Background {
     Move(u16),
 }
 
-/// It, and the map by which it was begun.
+/// A running background operation, and the map version under which it started.
 pub(super) struct Driven {
     map: usize,
     what: What,
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Whether a node can do anything, among the nodes that it knows.
+    /// Returns whether a node is running, after checking its lease and updating its replica's placement.
     fn is_ready(&mut self, at: usize) -> bool {
         if self.nodes[at].is_paused || self.nodes[at].up.is_none() {
             return false;
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// An incomplete replica is rebuilt from one of those that have the entries.
+    /// Rebuilds an incomplete replica from one of its remaining sources.
     pub(super) fn rebuild_some(&mut self, at: usize) {
         if !self.is_ready(at) {
             return;
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// Entries move to their new owners.
+    /// Hands off the misplaced entries of a random shard.
     pub(super) fn hand_off_some(&mut self, at: usize) {
         let index = self.dice.below(u64::from(SHARDS)) as u16;
         self.hand_off(at, index);
@@ -178,7 +178,7 @@ impl World {
                 match collect.step(answer, &up.replica, placement, (ceiling, isolated_from)) {
                     Ok(StreamStep::Send(ask)) => Some((with, ask)),
                     Ok(StreamStep::Done(streamed)) => {
-                        // Received entries are durable before they count.
+                        // Received entries must be durable before the peer counts as streamed.
                         let visible = up.store.visible();
                         up.store.commit_at(visible, Durability::Synced).wait().expect("a sync");
                         if up.replica.is_among(placement) {
@@ -248,7 +248,7 @@ impl World {
         }
     }
 
-    /// Some nodes, which reach each other, rebuild, hand off and compare everything once.
+    /// Runs one full round of rebuild, handoff and comparison on `nodes`, which can reach each other.
     pub(super) fn repair_all(&mut self, nodes: &[usize]) {
         for at in nodes {
             for _ in 0..self.nodes.len() {
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// The faults end; repair runs until nothing is left to repair.
+    /// Ends all faults, and runs repair until nothing is left to repair.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.reunite();
@@ -279,7 +279,7 @@ impl World {
         }
         self.drain();
         self.clients.clear();
-        // Clocks that were ahead are caught up with.
+        // Let the true time catch up with clocks that were ahead.
         for _ in 0..16 {
             self.now_ms += GRACE_MS / 6;
             for at in &all {

@@ -1,38 +1,38 @@
-//! What happens to the nodes: they come, lose their disks, leave, sleep, and have their clocks set.
+//! Changes to the simulated nodes: joining, losing a disk, leaving, being suspended, and clock steps.
 
 use super::client::Write;
 use super::world::{CLOCK_AHEAD_MS_MAX, GRACE_MS, World};
 use super::*;
 
-/// A change that is still to come.
+/// A pending change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
-    /// A new node.
+    /// A new node joins.
     Join,
-    /// A disk is removed: a new store under the old name.
+    /// A node loses its disk and returns as a new store under its old name.
     Wipe,
     /// A node hands off its entries, and leaves.
     Leave,
-    /// It has handed off everything.
+    /// The node leaves permanently once it has handed off everything.
     Left(usize),
     /// A node is switched off, or paused, for longer than the grace period.
     Sleep,
-    /// It wakes, after so many more leaps of time.
+    /// The node wakes up after the given number of further time leaps.
     Wake(usize, u64),
-    /// Some nodes are cut off for longer than the grace, all of them running on.
+    /// Some nodes are partitioned from the rest for longer than the grace period, while all keep running.
     Part,
-    /// They reach the others again, after so many more leaps of time.
+    /// The partition heals after the given number of further time leaps.
     Reunite(u64),
-    /// The clock of a node is set, and set right again later.
+    /// A node's clock is stepped, and corrected later.
     Jump,
     SetRight(usize),
 }
 
-/// Requests before the first change.
+/// The number of requests before the first change.
 const REQUESTS_BEFORE: u64 = 60;
 
 impl World {
-    /// A world whose nodes change: which of all that may happen does, the seed says.
+    /// Creates a world whose nodes change. The seed selects the changes.
     pub(super) fn changing(seed: u64) -> World {
         let mut world = World::new(seed, 3, false);
         let mut all = vec![Change::Join, Change::Join, Change::Wipe, Change::Leave];
@@ -41,7 +41,7 @@ impl World {
             1 => all.push(Change::Jump),
             _ => all.extend([Change::Sleep, Change::Jump]),
         }
-        // A node whose clock was set back can't tell how long it was suspended.
+        // A node whose clock was set back cannot tell how long it was suspended.
         world.jumps_back = seed % 4 == 1;
         if seed.is_multiple_of(3) {
             all.push(Change::Part);
@@ -61,14 +61,14 @@ impl World {
         world
     }
 
-    /// A world that falls apart for longer than the grace.
+    /// Creates a world with partitions that last longer than the grace period.
     pub(super) fn parting(seed: u64) -> World {
         let mut world = World::new(seed, 3 + (seed % 3) as usize, false);
         world.changes = vec![Change::Part; 1 + (seed % 2) as usize];
         world
     }
 
-    /// The next change begins, once the last one is known to all or by chance.
+    /// Starts the next change, if its preconditions hold.
     pub(super) fn change(&mut self) {
         let Some(next) = self.changes.last().copied() else { return };
         if self.begun < REQUESTS_BEFORE {
@@ -113,7 +113,7 @@ impl World {
                 self.changes.pop();
                 let leaps = 4 + self.dice.below(10);
                 self.changes.push(Change::Reunite(leaps));
-                // Half of them at most.
+                // Isolate at most half of the nodes.
                 let count = 1 + self.dice.index((keepers / 2).max(1));
                 (0..count).for_each(|more| _ = self.apart.insert((at + more) % self.nodes.len()));
             }
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Whether every replica is complete, so that losing one more copy is survived.
+    /// Returns whether every replica is complete, so that the cluster can survive the loss of one more copy.
     fn is_complete(&self) -> bool {
         self.nodes.iter().all(|node| match &node.up {
             Some(up) => up.replica.is_complete(),
@@ -159,7 +159,8 @@ impl World {
         at
     }
 
-    /// A new disk, and so a new store, under the old name. Only what other replicas have acknowledged as well is still promised.
+    /// Replaces a node's disk, creating a new store under the old name. Only writes that other replicas also
+    /// acknowledged remain guaranteed.
     pub(super) fn wipe(&mut self, at: usize) {
         self.crash(at);
         self.changes.retain(|change| *change != Change::Wipe);
@@ -176,7 +177,7 @@ impl World {
         self.start(at, false);
     }
 
-    /// A node that owns nothing any more leaves for good.
+    /// Removes a node permanently if it no longer holds any entries.
     fn leave(&mut self, at: usize) {
         let Some(up) = &self.nodes[at].up else { return };
         let knows = up.replica.is_among(self.placement());
@@ -186,7 +187,7 @@ impl World {
         };
         if knows && !up.replica.is_stale() && (0..world::SHARDS).all(is_empty) {
             self.changes.pop();
-            // What it coordinates continues, or is lost with it.
+            // Requests that the node coordinates either continue or are lost with it.
             self.nodes[at].up = None;
             self.nodes[at].is_gone = true;
             self.enact(None);
@@ -201,13 +202,13 @@ impl World {
         }
     }
 
-    /// Whether a node sleeps that must not be woken.
+    /// Returns whether a node is suspended and must not be woken yet.
     pub(super) fn sleeps(&self, at: usize) -> bool {
         self.changes.iter().any(|change| matches!(change, Change::Wake(other, _) if *other == at))
     }
 
-    /// A part of the grace period passes. Running nodes exchange heartbeats: they repair each
-    /// other, and purge tombstones.
+    /// Advances time by a fraction of the grace period. Running nodes repair each other, exchange heartbeats
+    /// and purge tombstones.
     pub(super) fn leap(&mut self, suspended: usize) {
         self.cut.clear();
         let running: Vec<usize> =
@@ -228,9 +229,8 @@ impl World {
         }
     }
 
-    /// Isolated nodes reach the others again. What the others deleted meanwhile, and whose
-    /// tombstones they purged, may be what the isolated ones have written: of two sides that could
-    /// not know of each other the write survives.
+    /// Heals the partition. The other side may have deleted a key that the isolated nodes wrote, and purged
+    /// its tombstone. The write then survives, so that deletion is no longer guaranteed.
     pub(super) fn reunite(&mut self) {
         if self.apart.is_empty() {
             return;
@@ -254,7 +254,8 @@ impl World {
         }
     }
 
-    /// An entry that only a stale node has is no longer promised: others had the time to get it.
+    /// Withdraws the guarantee for entries that only a stale node has, since the other nodes had time to
+    /// receive them.
     pub(super) fn renounce(&mut self, at: usize) {
         let ups: Vec<_> = (0..self.nodes.len())
             .filter(|other| *other != at)
@@ -262,7 +263,7 @@ impl World {
             .collect();
         let status = |write: &Write| {
             let found = ups.iter().filter_map(|up| up.replica.entry(&write.key).expect("an entry"));
-            // They may have purged a tombstone, but then they have nothing that is older.
+            // The other nodes may have purged a tombstone, but then they have no older entry either.
             self.holds(write, found.max_by_key(|entry| entry.version).as_ref())
         };
         let up = self.nodes[at].up.as_ref().expect("it is up");

@@ -6,7 +6,7 @@ use super::*;
 use kvorum_model::slot;
 
 impl World {
-    /// The entries on all disks.
+    /// Returns a string that describes the entries on all disks.
     pub(super) fn fingerprint(&self) -> String {
         let keys = (0..KEYS).map(|number| format!("key{number}"));
         let of = |key: &String| {
@@ -16,7 +16,8 @@ impl World {
         format!("{:?}", keys.map(|key| of(&key)).collect::<Vec<_>>())
     }
 
-    /// Replicas have all that they should and are equal, copies are not more than `from`, nothing acknowledged is lost, nothing deleted is back.
+    /// Checks that the replicas are complete and equal, that no entry has more than `from` copies, that no
+    /// acknowledged write is lost, and that no deleted value has come back.
     pub(super) fn check(&self) {
         let seed = self.seed;
         for node in self.nodes.iter().filter(|node| !node.is_gone) {

@@ -1,4 +1,4 @@
-//! Clients: their requests, and the answers that they got.
+//! Simulated clients: their requests, and the checks on the responses.
 
 use super::traffic::{Call, InTransit, Waiter};
 use super::world::{NAMESPACE, World};
@@ -6,7 +6,7 @@ use super::*;
 use kvorum_model::slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Keys that are written and read.
+/// The number of keys that clients write and read.
 pub(super) const KEYS: u64 = 12;
 
 /// An acknowledged write.
@@ -16,7 +16,7 @@ pub(super) struct Write {
     pub(super) version: u64,
     pub(super) ack: u8,
     pub(super) from: u8,
-    /// Where it was coordinated.
+    /// The index of the coordinating node.
     pub(super) at: usize,
     pub(super) deletes: bool,
 }
@@ -28,24 +28,24 @@ pub(super) struct Client {
     key: Bytes,
     operation: Operation,
     ack: u8,
-    /// The map by which it was begun.
+    /// The map version under which the request started.
     pub(super) map: usize,
     timed_out: bool,
-    /// What is promised once it is acknowledged.
+    /// The write that is guaranteed once the request is acknowledged.
     write: Option<Write>,
-    /// Of a read: the write that it must see at least.
+    /// For a read, the oldest write that it may return.
     least: Option<Write>,
 }
 
 impl Client {
-    /// Nothing is promised any more.
+    /// Withdraws the guarantees of this request.
     pub(super) fn remove_copy(&mut self) {
         (self.write, self.least) = (None, None);
     }
 }
 
 impl World {
-    /// Writes; answers the version if it was acknowledged.
+    /// Writes a key, and returns the version if the write was acknowledged.
     pub(super) fn put(
         &mut self,
         at: usize,
@@ -61,7 +61,7 @@ impl World {
         matches!(answered, Some(Outcome::Written { .. })).then_some(version)
     }
 
-    /// Reads: `None` if too few answer, `Some(None)` if there is nothing.
+    /// Reads a key. Returns `None` if too few replicas respond, and `Some(None)` if the key has no value.
     pub(super) fn get(&mut self, at: usize, key: &Bytes, ack: u8, from: u8) -> Option<Option<Bytes>> {
         match self.request(at, key, Operation::Read { from }, ack)? {
             Outcome::Read(found) => Some(found.and_then(|entry| entry.value)),
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// One request, with nothing else in flight; what follows from it is done, too.
+    /// Runs a single request to completion, including its follow-up messages.
     fn request(&mut self, at: usize, key: &Bytes, operation: Operation, ack: u8) -> Option<Outcome> {
         self.nodes[at].up.as_ref()?;
         self.check_lease(at);
@@ -78,7 +78,7 @@ impl World {
         self.answered.remove(&number)
     }
 
-    /// Any request, at a node.
+    /// Starts a random request at a node.
     pub(super) fn client(&mut self, at: usize) {
         self.check_lease(at);
         let copies = self.map_of(at).placement.node_count().min(3) as u64;
@@ -136,7 +136,7 @@ impl World {
         self.execute(number, steps);
     }
 
-    /// The time of some request is over.
+    /// Times out a random request.
     pub(super) fn deadline(&mut self) {
         let index = self.dice.index(self.clients.len().max(1));
         if let Some(number) = self.clients.keys().nth(index).copied() {
@@ -175,7 +175,8 @@ impl World {
         }
     }
 
-    /// Too few answered, and the nodes have changed: others are asked, with the same version.
+    /// Restarts a request with the same version if too few replicas responded and the placement has changed.
+    /// Returns whether it did.
     fn begins_anew(&mut self, number: u64, steps: &[CoordinatorAction]) -> bool {
         let client = &self.clients[&number];
         let too_few =
@@ -198,7 +199,7 @@ impl World {
         true
     }
 
-    /// Whether a write is there, or what came after it.
+    /// Returns whether `found` reflects `write` or a later write.
     pub(super) fn holds(&self, write: &Write, found: Option<&Entry>) -> bool {
         let is_nothing = found.is_none_or(|entry| entry.value.is_none());
         let is_deleted = self.deletions.get(&write.key).is_some_and(|version| *version >= write.version);

@@ -10,7 +10,7 @@ const QUORUMS: [(u8, u8); 6] = [(1, 1), (1, 2), (2, 2), (1, 3), (2, 3), (3, 3)];
 /// What happens to a key while some nodes are down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Story {
-    /// It is written for the first time.
+    /// The key is written for the first time.
     Written,
     Overwritten,
     Deleted,
@@ -20,7 +20,8 @@ enum Story {
 
 const STORIES: [Story; 4] = [Story::Written, Story::Overwritten, Story::Deleted, Story::Rewritten];
 
-/// What a key should be: what was written last, `None` if that was a deletion.
+/// Performs the story's writes. If they are acknowledged, returns the expected value of the key, which is
+/// `None` after a deletion.
 fn tell(story: Story, world: &mut World, at: usize, key: &Bytes, ack: u8, from: u8) -> Option<Option<Bytes>> {
     let new = Some(Bytes::from_static(b"new"));
     match story {
@@ -39,7 +40,8 @@ fn is_down(down: usize, at: usize) -> bool {
     down & (1 << at) != 0
 }
 
-/// One story, up to the return of those that were down; answers the world and what the key should be, if the write was acknowledged.
+/// Runs a story up to the point where the stopped nodes return. Returns the world and, if the write was
+/// acknowledged, the expected value of the key.
 fn until_return(
     story: Story,
     key: &Bytes,
@@ -62,14 +64,14 @@ fn until_return(
 }
 
 fn keys() -> Vec<Bytes> {
-    // Keys whose orders begin with different nodes.
+    // Pick keys whose preference lists start with different nodes.
     let world = World::new(1, 3, false);
     let mut firsts = BTreeSet::new();
     let keys = (0..).map(|number| Bytes::from(format!("key{number}")));
     keys.filter(|key| firsts.insert(world.order_of(key)[0])).take(3).collect()
 }
 
-/// One of the keys, in rotation; with `STRIDE=1` all of them.
+/// Returns one of the keys, in rotation, or all of them with `STRIDE=1`.
 fn keys_for(case: usize) -> Vec<Bytes> {
     static KEYS: LazyLock<Vec<Bytes>> = LazyLock::new(keys);
     let is_exhaustive = std::env::var("STRIDE").is_ok_and(|stride| stride == "1");
@@ -98,7 +100,7 @@ fn returns(story: Story, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     }
     if let Some(value) = &answered {
         for at in 0..3 {
-            // As many as must overlap with those that acknowledged.
+            // The smallest read quorum that must overlap the replicas that acknowledged the write.
             let overlap = from - ack + 1;
             assert_eq!(world.get(at, key, overlap, from).as_ref(), Some(value), "{name}: read at {at}");
         }
@@ -140,7 +142,7 @@ fn wiped(story: Story, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     if let Some(value) = &answered {
         for at in 0..3 {
             let overlap = from - ack + 1;
-            // It may be that no node can answer yet; but every answer is right.
+            // The read may fail for now, but must not return a wrong result.
             let read = world.get(at, key, overlap, from);
             assert!(read.is_none() || read.as_ref() == Some(value), "{name}: {read:?} is read at {at}");
         }

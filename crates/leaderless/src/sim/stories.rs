@@ -1,17 +1,17 @@
-//! Scenarios that random runs meet too seldom, step by step: nodes that join, leave, are suspended
-//! and have their clocks set, each at the worst moment.
+//! Scripted scenarios that random runs hit too rarely: nodes that join, leave, are suspended or have their
+//! clocks stepped, each at the worst moment.
 
 use super::world::{GRACE_MS, World};
 use super::*;
 
-/// Leaps of time that are longer than the grace together.
+/// A number of time leaps that together exceed the grace period.
 const LEAPS: usize = 9;
 
 fn value() -> Option<Bytes> {
     Some(Bytes::from_static(b"kept"))
 }
 
-/// The first key of which this holds.
+/// Returns the first key that satisfies `fits`.
 fn key_of(fits: impl Fn(&Bytes) -> bool) -> Bytes {
     (0..).map(|number| Bytes::from(format!("key{number}"))).find(fits).expect("a key")
 }
@@ -44,7 +44,7 @@ fn time_goes_by(world: &mut World, suspended: usize) {
     }
 }
 
-/// A node leaves: the new owner of its entries does not answer that there are none before it has
+/// After a node leaves, the new owner of its entries must not report them as missing before it has received
 /// them.
 fn a_new_owner_is_asked_before_it_holds_its_slots() {
     let mut world = World::new(1, 4, false);
@@ -76,7 +76,8 @@ fn a_new_owner_writes_before_others_know_of_it() {
     assert!(world.put(joins, &key, value(), 2, 3).is_some());
 }
 
-/// A node joins, and the new owner of an entry dies at once: the old copy stays until it is back.
+/// A node joins and crashes immediately. The old copy of an entry that it now owns must stay until it is
+/// back.
 fn a_new_owner_dies_before_it_has_all() {
     let mut world = World::new(1, 3, false);
     let key = key_of(|key| {
@@ -136,7 +137,8 @@ fn a_node_is_suspended_while_a_key_is_deleted(is_off: bool) {
     assert_eq!((world.get(0, &key, 1, 3), world.local(sleeps, &key)), (Some(None), None));
 }
 
-/// Of two copies one is lost with its disk while the other sleeps: that the empty disk has nothing says nothing.
+/// One of two copies is lost with its disk while the other is suspended. The entry's absence from the empty
+/// disk must not count as a deletion.
 fn a_disk_is_lost_while_the_other_copy_is_suspended() {
     let mut world = World::new(1, 3, false);
     let key = Bytes::from_static(b"key0");
@@ -154,7 +156,8 @@ fn a_disk_is_lost_while_the_other_copy_is_suspended() {
     assert_eq!(world.get(loses, &key, 1, 2), Some(value()));
 }
 
-/// A clock is set forward, in steps that are none too long for a sleep, while one that missed a deletion is down.
+/// A clock is stepped forward, in steps too short to look like a suspension, while a node that missed a
+/// deletion is down.
 fn a_clock_is_set_forward_while_a_deletion_is_missed() {
     let mut world = World::new(1, 3, false);
     let key = Bytes::from_static(b"key0");
@@ -176,7 +179,7 @@ fn a_clock_is_set_forward_while_a_deletion_is_missed() {
     assert_eq!((world.get(0, &key, 1, 2), world.local(misses, &key)), (Some(None), None));
 }
 
-/// Time goes by, for longer than the grace, and everybody runs; who reaches whom stays as it is.
+/// Advances time beyond the grace period with all nodes running, and leaves partitions in place.
 fn time_goes_by_for_all(world: &mut World) {
     let all: Vec<usize> = (0..world.nodes.len()).collect();
     for _ in 0..LEAPS {
@@ -235,14 +238,14 @@ fn a_node_is_cut_off_while_something_is_deleted(restarts: bool) {
     }
 }
 
-/// Longer than clocks may differ.
+/// Advances time by more than clocks may differ.
 fn time_goes_by_a_little(world: &mut World) {
     world.now_ms += 2 * world::CLOCK_AHEAD_MS_MAX;
     (0..world.nodes.len()).for_each(|at| world.check_lease(at));
 }
 
-/// The two nodes that store an entry do not reach each other for longer than the grace period, and
-/// a third one reaches both. One of them deletes the entry.
+/// The two nodes that store an entry cannot reach each other for longer than the grace period, while a third
+/// node reaches both. One of the two deletes the entry.
 fn two_nodes_do_not_reach_each_other(they_exchange_heartbeats_first: bool) {
     let mut world = World::new(1, 3, false);
     let key = Bytes::from_static(b"key0");

@@ -1,10 +1,10 @@
-//! Questions and answers in flight: they are lost, come late and in any order.
+//! The simulated network. Requests and responses can be lost, delayed and reordered.
 
 use super::background::Background;
 use super::world::{CLOCK_AHEAD_MS_MAX, NAMESPACE, World};
 use super::*;
 
-/// How often a replica is asked again that is being rebuilt, or knows other nodes.
+/// The maximum number of retries for a replica that is being rebuilt or has a different placement.
 const TRIES: u8 = 4;
 
 /// The node or client that waits for an answer.
@@ -13,7 +13,7 @@ pub(super) enum Waiter {
     Client(u64),
     Background(Background),
     Hint(Box<Hint>),
-    /// How long the node that asks has been up.
+    /// A heartbeat, with the sender's uptime when it was sent.
     PeerHeartbeats(u64),
     Absent,
 }
@@ -22,7 +22,7 @@ pub(super) enum Waiter {
 pub(super) struct Call {
     pub(super) by: usize,
     pub(super) boot: u64,
-    /// The map by which it is asked.
+    /// The map version under which the request was sent.
     pub(super) map: usize,
     pub(super) to: StoreId,
     pub(super) waiter: Waiter,
@@ -35,7 +35,7 @@ pub(super) enum InTransit {
 }
 
 impl World {
-    /// Something arrives, in any order.
+    /// Delivers a random message in transit.
     pub(super) fn pass_on(&mut self) {
         if self.in_transit.is_empty() {
             return;
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// `None` if the question does not arrive, or is refused.
+    /// Executes a request at its destination. Returns `None` if it does not arrive or is refused.
     fn answer(&mut self, call: &Call, ask: &ReplicaRequest) -> Option<ReplicaResponse> {
         let at = self.at(call.to)?;
         let asker = &self.nodes[call.by];
@@ -68,7 +68,7 @@ impl World {
         }
         self.check_lease(at);
         self.meet(at, call.by);
-        // As it would come over the wire.
+        // Pass the request through the wire encoding.
         let asked = self.maps[call.map].placement.fingerprint();
         let head = RequestHeader { namespace: NAMESPACE, nodes: asked, durability: None };
         let (head, ask) = decode_request(encode_request(&head, ask)).expect("an ask");
@@ -118,7 +118,7 @@ impl World {
         self.cut.contains(&(from, to)) || self.apart.contains(&from) != self.apart.contains(&to)
     }
 
-    /// A node has heard of another one.
+    /// Records that node `at` has heard from node `other`.
     fn meet(&mut self, at: usize, other: usize) {
         let wall = self.wall_ms(at);
         if let Some(up) = self.nodes[at].up.as_mut().filter(|_| at != other) {
@@ -166,7 +166,7 @@ impl World {
     fn take(&mut self, call: Call, answer: Option<ReplicaResponse>) {
         self.observe(&call, answer.as_ref());
         match (call.waiter, answer) {
-            // Of an attempt among other nodes nothing counts any more.
+            // Ignore responses to an attempt under another map version.
             (Waiter::Client(number), answer)
                 if self.clients.get(&number).is_some_and(|client| client.map == call.map) =>
             {
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// What a node gives next is above all that it has seen.
+    /// Advances the caller's hybrid clock past the version in a response.
     fn observe(&mut self, call: &Call, answer: Option<&ReplicaResponse>) {
         let version = match answer {
             Some(ReplicaResponse::Stored { newer, .. }) => *newer,

@@ -1,4 +1,4 @@
-//! Nodes, the maps that they know, and what is in flight between them.
+//! The simulated cluster: its nodes, the map versions that they know, and the messages between them.
 
 use super::background::{Background, Driven};
 use super::client::{Client, Write};
@@ -14,7 +14,7 @@ pub(super) const BASE_MS: u64 = 1_800_000_000_000;
 /// How far the clock of another node may be ahead.
 pub(super) const CLOCK_AHEAD_MS_MAX: u64 = 60_000;
 
-/// How long a node may sleep.
+/// The tombstone grace period.
 pub(super) const GRACE_MS: u64 = 600_000;
 
 pub(super) const NAMESPACE: u16 = 16;
@@ -25,11 +25,11 @@ fn namespace() -> NamespaceId {
 
 /// One version of the map.
 pub(super) struct Map {
-    /// The nodes that store something.
+    /// The nodes that own slots.
     pub(super) placement: Placement,
-    /// All that have not left.
+    /// All nodes that have not left.
     pub(super) there: BTreeSet<StoreId>,
-    /// Those that have left, with their names.
+    /// The nodes that have left, with their names.
     pub(super) left: Vec<(StoreId, &'static str)>,
 }
 
@@ -37,17 +37,17 @@ pub(super) struct Node {
     pub(super) store_id: StoreId,
     pub(super) name: &'static str,
     pub(super) fs: SimFs,
-    /// Counts starts: what was in flight before the last one is ignored.
+    /// The number of starts. Messages from before the last start are ignored.
     pub(super) boot: u64,
-    /// How far its clock is off.
+    /// The offset of the node's wall clock.
     pub(super) skew_ms: i64,
-    /// The bound of its hybrid clock, as its store would know it.
+    /// The durable bound of the node's hybrid clock.
     bound: u64,
-    /// The version of the map that it knows.
+    /// The version of the map that the node knows.
     pub(super) map: usize,
-    /// It is paused: a process that was stopped.
+    /// Whether the process is paused.
     pub(super) is_paused: bool,
-    /// It has left for good.
+    /// Whether the node has left permanently.
     pub(super) is_gone: bool,
     pub(super) up: Option<Up>,
 }
@@ -58,14 +58,14 @@ pub(super) struct Up {
     pub(super) rebuild_state: RebuildState,
     pub(super) hints: Hints,
     pub(super) hybrid: HybridClock,
-    /// When this life began: true time, and its own clock's.
+    /// When the node started, in true time and by its own clock.
     pub(super) begun: (u64, u64),
     pub(super) checked_ms: u64,
-    /// When it last met another node, by its own clock.
+    /// When the node was last in contact with another node, by its own clock.
     pub(super) contact_ms: u64,
     pub(super) heartbeats: PeerHeartbeats,
     pub(super) lease: LivenessLease,
-    /// Whom the others miss, and when they were asked.
+    /// For each peer, when it was last asked and which nodes it suspected.
     pub(super) missed: BTreeMap<StoreId, (u64, Vec<StoreId>)>,
     pub(super) background: BTreeMap<Background, Driven>,
 }
@@ -77,27 +77,27 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) maps: Vec<Map>,
     pub(super) cut: BTreeSet<(usize, usize)>,
-    /// These reach each other and no other node.
+    /// The isolated nodes, which reach each other but no other node.
     pub(super) apart: BTreeSet<usize>,
-    /// Of each key the oldest write of a node that was apart.
+    /// For each key, the version of the oldest write by an isolated node.
     pub(super) lone: BTreeMap<Bytes, u64>,
     /// How often a node was isolated until its lease expired.
     pub(super) expired_leases: u64,
     pub(super) in_transit: Vec<InTransit>,
     pub(super) clients: BTreeMap<u64, Client>,
     pub(super) begun: u64,
-    /// The answers that clients of one request got.
+    /// The outcome of the most recently answered request, by request number.
     pub(super) answered: BTreeMap<u64, Outcome>,
     /// Joins, removals and other changes that are still to come.
     pub(super) changes: Vec<Change>,
-    /// Clocks may be set back by more than the grace.
+    /// Whether clocks may be set back by more than the grace period.
     pub(super) jumps_back: bool,
     /// The namespace keeps siblings.
     pub(super) keeps_siblings: bool,
     /// Acknowledged writes.
     pub(super) writes: Vec<Write>,
-    /// The newest deletion of each key that was tried: once its tombstone is purged there may be
-    /// nothing.
+    /// The newest attempted deletion of each key. Once its tombstone is purged, the key may have no entry at
+    /// all.
     pub(super) deletions: BTreeMap<Bytes, u64>,
     pub(super) acknowledged: u64,
     pub(super) moved: u64,
@@ -159,8 +159,8 @@ impl World {
         at
     }
 
-    /// A new version of the map: of all nodes that are not gone; one that leaves owns nothing any
-    /// more.
+    /// Publishes a new map version with all nodes that have not left. The `leaving` node no longer owns any
+    /// slots.
     pub(super) fn enact(&mut self, leaving: Option<StoreId>) {
         let here = || self.nodes.iter().filter(|node| !node.is_gone);
         let there: BTreeSet<_> = here().map(|node| node.store_id).collect();
@@ -199,7 +199,7 @@ impl World {
         }
     }
 
-    /// Starts a node; `is_founder`: nothing was there before it.
+    /// Starts a node. `is_founder` is true if the cluster had no data before it.
     pub(super) fn start(&mut self, at: usize, is_founder: bool) {
         let wall = self.wall_ms(at);
         let node = &mut self.nodes[at];
@@ -256,7 +256,8 @@ impl World {
         }
     }
 
-    /// Like a node before it answers anything: it may have been paused, or isolated.
+    /// Checks a node's lease, as a real node does before it responds, since it may have been paused or
+    /// isolated.
     pub(super) fn check_lease(&mut self, at: usize) {
         let (sources, others) = (self.sources(at), self.others(at));
         let Some(local) = self.own_time(at) else { return };
@@ -269,7 +270,7 @@ impl World {
             up.replica.mark_stale(placement, &sources);
             up.lease.restart(local, up.contact_ms);
             self.expired_leases += u64::from(!was_paused);
-            // Entries that only stale nodes have are no longer promised.
+            // Entries that only stale nodes have are no longer guaranteed.
             self.renounce(at);
         }
     }
@@ -284,13 +285,13 @@ impl World {
     pub(super) fn crash(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.up.is_some() {
-            // Before the store is closed: that would still write.
+            // Cut the power before the store is dropped, because closing it would still write.
             node.fs = node.fs.after_power_loss();
             node.up = None;
         }
     }
 
-    /// A node is off; nothing that it acknowledged is lost.
+    /// Delivers all messages in transit, then powers a node off. Nothing that it acknowledged is lost.
     pub(super) fn down(&mut self, at: usize) {
         self.drain();
         self.crash(at);
@@ -319,7 +320,7 @@ impl World {
         }
     }
 
-    /// The nodes in the order of a key.
+    /// Returns the node indexes in the preference order of a key.
     pub(super) fn order_of(&self, key: &[u8]) -> Vec<usize> {
         self.placement()
             .preference_list(slot(key))
@@ -328,17 +329,17 @@ impl World {
             .collect()
     }
 
-    /// Where a store is.
+    /// Returns the index of the node that has `store`.
     pub(super) fn at(&self, store: StoreId) -> Option<usize> {
         self.nodes.iter().position(|node| node.store_id == store && !node.is_gone)
     }
 
-    /// The entries on a node's own disk.
+    /// Returns the value of a key in a node's local replica.
     pub(super) fn local(&self, at: usize, key: &[u8]) -> Option<Bytes> {
         self.nodes[at].up.as_ref()?.replica.entry(key).expect("an entry")?.value
     }
 
-    /// A hybrid timestamp of a node that is up.
+    /// Returns a new hybrid timestamp from a node, or `None` if it is down or paused.
     pub(super) fn stamp(&mut self, at: usize) -> Option<u64> {
         let wall = self.wall_ms(at);
         let node = &mut self.nodes[at];
