@@ -15,7 +15,7 @@ pub trait Host: Send + Sync + 'static {
     /// The clock that versions come from.
     fn hybrid_clock(&self) -> &HybridClock;
 
-    /// The node's time, in Unix milliseconds. Invariant: it never falls.
+    /// The node's time, in Unix milliseconds. It goes backwards only after the clock was found to be wrong.
     fn now_ms(&self) -> u64;
 
     /// Returns the state of a namespace known to this node, even if it has been dropped.
