@@ -1,8 +1,9 @@
-//! How long to wait before connecting again.
+//! The delay between reconnection attempts.
 
 use std::time::Duration;
 
-/// Waits that double, half of each by chance: nodes that lost the same peer do not come back to it at one moment.
+/// Exponential backoff with jitter. Half of each delay is random, so that nodes that lost the same peer do
+/// not all reconnect at the same moment.
 #[derive(Debug)]
 pub(super) struct Backoff {
     first: Duration,
@@ -16,14 +17,14 @@ impl Backoff {
         Backoff { first, most, next: first, dice: fastrand::Rng::with_seed(seed) }
     }
 
-    /// The wait before the next attempt.
+    /// Returns the delay before the next attempt.
     pub(super) fn wait(&mut self) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(self.most);
         whole.mul_f64(0.5 + self.dice.f64() / 2.0)
     }
 
-    /// An attempt came through.
+    /// Resets the delay after a successful attempt.
     pub(super) fn succeeded(&mut self) {
         self.next = self.first;
     }

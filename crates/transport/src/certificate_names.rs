@@ -1,20 +1,20 @@
-//! The names in a certificate, for clients that log in with one.
+//! Extracts names from a certificate, for clients that authenticate with one.
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
-/// Where a certificate names its owner.
+/// A certificate field that names its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameField {
-    /// The common name of its subject.
+    /// The subject's common name.
     CommonName,
-    /// Its alternative names that are URIs.
+    /// The subject alternative names that are URIs.
     Uri,
-    /// Its alternative names that are host names.
+    /// The subject alternative names that are DNS names.
     Dns,
 }
 
-/// The names in this field, in their order. None if the certificate can't be parsed.
+/// Returns the names in `field`, in order. Returns an empty list if the certificate cannot be parsed.
 pub fn names(certificate: &CertificateDer<'_>, field: NameField) -> Vec<String> {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
     if field == NameField::CommonName {
@@ -50,7 +50,7 @@ mod tests {
         let others = vec![host("a.example"), uri("spiffe://x/b"), host("c.example")];
         let certificate = made(&["ann\0x"], others);
         let found = |field| names(&certificate, field);
-        // Nothing ends at a zero byte.
+        // A NUL byte does not truncate the name.
         assert_eq!(found(NameField::CommonName), ["ann\0x"]);
         assert_eq!(found(NameField::Uri), ["spiffe://x/b"]);
         assert_eq!(found(NameField::Dns), ["a.example", "c.example"]);

@@ -1,5 +1,5 @@
-//! The certificates in use: loaded again whenever one of their files changes. Open connections continue; new ones use the new files. Files that can't be
-//! used change nothing, and the log says why.
+//! Reloads TLS certificates whenever one of their files changes. Open connections continue, and new ones use
+//! the new files. Unusable files are ignored, and the reason is logged.
 
 use parking_lot::{Mutex, RwLock};
 use std::os::unix::fs::MetadataExt;
@@ -10,46 +10,46 @@ use std::time::Duration;
 /// How often the files are checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What tells a file from the one before: its number, length and time of change.
+/// The metadata used to detect a changed file: inode number, length and modification time.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
-/// A TLS configuration that is made of files.
+/// A TLS configuration that is loaded from files.
 pub trait FromFiles: Clone + Send + Sync + 'static {
-    /// Names the files.
+    /// The settings that name the files.
     type Settings: Clone + Send + Sync + 'static;
 
-    /// The other side of the connections, for the log.
+    /// A description of the other side of the connections, for log messages.
     const AUDIENCE: &'static str;
 
-    /// The files whose changes count.
+    /// Returns the files to watch for changes.
     fn files(settings: &Self::Settings) -> Vec<&Path>;
 
     /// Reads the files. The error names the file and what is wrong with it.
     fn load(settings: &Self::Settings) -> Result<Self, String>;
 
-    /// When the first certificate expires that connections need; Unix seconds.
+    /// Returns the earliest expiry of a certificate that connections need, in Unix seconds.
     fn ends_unix_seconds(&self) -> i64;
 }
 
 /// The state of the certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// When the first of those in use expires, Unix seconds.
+    /// The earliest expiry of the certificates in use, in Unix seconds.
     pub ends_unix_seconds: i64,
-    /// Why changed files are not in use.
+    /// The reason why changed files were rejected, if they were.
     pub refused: Option<String>,
 }
 
-/// A TLS configuration that follows its files.
+/// A TLS configuration that is reloaded when its files change.
 pub struct Certificates<T: FromFiles> {
     settings: RwLock<T::Settings>,
     in_use: RwLock<T>,
-    /// The files as they were when they were loaded last, or tried.
+    /// The metadata of the files at the last load attempt.
     tried: Mutex<Vec<Stamp>>,
     refused: Mutex<Option<String>>,
 }
 
-/// Files that were read and fit together, ready to be used.
+/// A configuration that has been loaded and validated, and is ready to be installed.
 pub struct Checked<T: FromFiles> {
     settings: T::Settings,
     loaded: T,
@@ -57,7 +57,7 @@ pub struct Checked<T: FromFiles> {
 }
 
 impl<T: FromFiles> Checked<T> {
-    /// Reads the files. May wait for the disk.
+    /// Reads the files. May block on disk I/O.
     pub fn load(settings: T::Settings) -> Result<Checked<T>, String> {
         // Taken before the files are read, so that a change in the meantime is noticed.
         let tried = stamps::<T>(&settings);
@@ -77,12 +77,12 @@ impl<T: FromFiles> Certificates<T> {
         }))
     }
 
-    /// Names the files.
+    /// Returns the settings that name the files.
     pub fn settings(&self) -> T::Settings {
         self.settings.read().clone()
     }
 
-    /// Uses other files from now on.
+    /// Switches to a configuration loaded from other files.
     pub fn replace(&self, by: Checked<T>) {
         let mut tried = self.tried.lock();
         (*self.settings.write(), *self.in_use.write()) = (by.settings, by.loaded);
@@ -100,13 +100,13 @@ impl<T: FromFiles> Certificates<T> {
         self.in_use.read().clone()
     }
 
-    /// When the certificates expire, and whether changed files were refused.
+    /// Returns when the certificates expire, and whether changed files were rejected.
     pub fn status(&self) -> CertificateStatus {
         let ends_unix_seconds = self.in_use.read().ends_unix_seconds();
         CertificateStatus { ends_unix_seconds, refused: self.refused.lock().clone() }
     }
 
-    /// Loads files that change, until the task is dropped.
+    /// Reloads the files whenever they change, until the task is dropped.
     pub async fn follow(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -117,7 +117,7 @@ impl<T: FromFiles> Certificates<T> {
         }
     }
 
-    /// Loads the files if one of them changed since they were tried last. May wait for the disk.
+    /// Reloads the files if any has changed since the last attempt. May block on disk I/O.
     pub fn look(&self) {
         let mut tried = self.tried.lock();
         let now = stamps::<T>(&self.settings());
@@ -126,13 +126,14 @@ impl<T: FromFiles> Certificates<T> {
         }
     }
 
-    /// Loads the files, changed or not. May wait for the disk.
+    /// Reloads the files unconditionally. May block on disk I/O.
     pub fn reload(&self) {
         let _one = self.tried.lock();
         self.read_again();
     }
 
-    /// The caller holds `tried`: other files must not take the place of these while they are read.
+    /// Reloads the files. The caller must hold `tried`, so that `replace` cannot switch to other files
+    /// meanwhile.
     fn read_again(&self) {
         let refused = match T::load(&self.settings()) {
             Ok(loaded) => {

@@ -1,4 +1,4 @@
-//! From a TCP connection to a handshake that both sides agreed to.
+//! Performs the handshake on a new TCP connection, as the dialling or the accepting side.
 
 use crate::connection::Io;
 use crate::handshake::{
@@ -13,7 +13,7 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What this node brings to every handshake.
+/// This node's parameters for every handshake.
 pub(super) struct SessionRules<'a> {
     pub(super) identity: Identity,
     pub(super) lanes: u8,
@@ -21,23 +21,23 @@ pub(super) struct SessionRules<'a> {
     pub(super) tls: Option<Tls>,
 }
 
-/// What the side that connects wants.
+/// The parameters of one outgoing connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DialRequest {
     pub(super) purpose: Purpose,
     pub(super) session: u64,
-    /// Who should be there.
+    /// The store that is expected at the address.
     pub(super) expected: Option<StoreId>,
 }
 
-/// A connection whose other side is known.
+/// A connection that has completed the handshake.
 pub(super) struct Established {
     pub(super) io: Box<dyn Io>,
-    /// What the other side said.
+    /// The other side's hello.
     pub(super) hello: Hello,
 }
 
-/// A connection whose other side is known, but has not heard yet that it is welcome.
+/// An incoming connection whose other side has been verified, but not yet accepted or refused.
 pub(super) struct Caller {
     pub(super) hello: Hello,
     io: Box<dyn Io>,
@@ -45,7 +45,7 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// The last word of the handshake.
+    /// Accepts the connection by sending the last message of the handshake.
     pub(super) async fn welcome(mut self) -> Result<Box<dyn Io>, String> {
         self.io.write_all(&Record::Proof(self.proof).encode()).await.map_err(ended)?;
         self.io.flush().await.map_err(ended)?;
@@ -58,11 +58,11 @@ impl Caller {
     }
 }
 
-/// How the reason begins if nothing listens at the address: the other side is down, or has yet to
-/// start.
+/// The prefix of the error for an address where nothing is listening, because the other node is down or has
+/// not started yet.
 pub(super) const NOT_THERE: &str = "it can't be reached: ";
 
-/// Connects and shakes hands.
+/// Connects to `address` and performs the handshake.
 pub(super) async fn dial(
     rules: &SessionRules<'_>,
     address: &str,
@@ -109,7 +109,7 @@ pub(super) async fn read_greeting(
     Ok((Greeting::decode(&bytes)?, bytes))
 }
 
-/// Shakes hands with a node that connected and has greeted so.
+/// Performs the handshake on an incoming connection whose greeting has been read.
 pub(super) async fn accept(
     rules: &SessionRules<'_>,
     mut stream: TcpStream,
@@ -174,7 +174,7 @@ async fn read_hello(io: &mut dyn Io) -> Result<(Hello, Bytes), String> {
     }
 }
 
-/// A record and its bytes. A refusal is an error.
+/// Reads a record, and returns it with its raw bytes. A refusal is returned as an error.
 async fn read_record(io: &mut dyn Io) -> Result<(Record, Bytes), String> {
     let mut bytes = vec![0; 4];
     io.read_exact(&mut bytes).await.map_err(ended)?;
@@ -187,7 +187,7 @@ async fn read_record(io: &mut dyn Io) -> Result<(Record, Bytes), String> {
     }
 }
 
-/// Tells the other side why. It may be gone already: then it can't be told.
+/// Sends the reason for a refusal. Errors are ignored, since the other side may already be gone.
 async fn refuse(io: &mut dyn Io, reason: &str) {
     let told = io.write_all(&Record::Refusal(reason.to_owned()).encode()).await;
     if told.is_ok() && io.flush().await.is_ok() {

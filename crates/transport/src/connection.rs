@@ -1,4 +1,4 @@
-//! A connection at work: frames in, frames out, and signs of life.
+//! Runs an established connection: reads frames, writes frames, and checks liveness with pings.
 
 use crate::frame::{Decoder, Frame, Kind, Next};
 use crate::read_buffer::ReadBuffer;
@@ -15,33 +15,34 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Bodies up to this are copied next to each other; larger ones are written by themselves.
+/// Bodies up to this size are copied into a shared write buffer; larger ones are written directly.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
-/// Frames that are copied next to each other are written as soon as they have so many bytes together.
+/// The write buffer is flushed as soon as it reaches this size.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 
-/// Calls of one connection that are worked on at one time.
+/// The maximum number of calls handled concurrently for one connection.
 const CALLS_MAX: usize = 1024;
 
-/// So many pings in a row are left out while the peer is heard without them. The next one measures the round trip.
+/// The number of consecutive pings that are skipped while other traffic arrives from the peer. The next ping
+/// is sent anyway, to measure the round-trip time.
 const PINGS_SPARED: u32 = 3;
 
-/// What a connection is read with.
+/// The byte stream of a connection, with or without TLS.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// How often a control connection is tried out, and how long it may be silent.
+/// How often a control connection is pinged, and how long it may be silent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Life {
     pub(super) ping_every: Duration,
     pub(super) silence_max: Duration,
-    /// The start of the transport.
+    /// The time at which the transport started.
     pub(super) begun: Instant,
 }
 
-/// What is done with a changed identity: an error ends the session.
+/// The callback for a peer's changed identity. An error ends the session.
 pub(super) type OnIdentity = Arc<dyn Fn(&[u8]) -> Result<(), String> + Send + Sync>;
 
 /// One connection of a session.
@@ -49,24 +50,25 @@ pub(super) struct Connection {
     pub(super) peer: StoreId,
     pub(super) link: Arc<Link>,
     pub(super) handler: Arc<dyn Handler>,
-    /// Hears of a changed identity.
+    /// Called when the peer sends a changed identity.
     pub(super) on_identity: OnIdentity,
     calls: Arc<AtomicUsize>,
     last_heard: AtomicBool,
-    /// When the ping was sent that is not answered yet.
+    /// When the outstanding ping was sent.
     pinged: Mutex<Option<Instant>>,
 }
 
-/// A peer's signs of life, at even intervals.
+/// The liveness state of a peer, updated once per ping interval.
 struct Pulse {
-    /// How long nothing has come.
+    /// How long nothing has been received.
     silent: Duration,
-    /// Pings left out since the last one.
+    /// The number of pings skipped since the last one.
     spared: u32,
 }
 
 impl Pulse {
-    /// Another interval is over. Answers whether a ping is to be sent: always if nothing came in it.
+    /// Records the end of an interval and returns whether to send a ping. Always returns true if nothing was
+    /// received in the interval.
     fn needs_ping(&mut self, is_heard: bool, interval: Duration) -> bool {
         self.silent = if is_heard { Duration::ZERO } else { self.silent + interval };
         let is_spared = is_heard && self.spared < PINGS_SPARED;
@@ -86,7 +88,8 @@ impl Connection {
         Connection { peer, link, handler, on_identity, calls: Arc::default(), last_heard, pinged }
     }
 
-    /// Carries frames both ways until the connection ends or its link is closed; answers why.
+    /// Transfers frames in both directions until the connection ends or its link is closed. Returns the
+    /// reason.
     pub(super) async fn run(&self, io: Box<dyn Io>, life: Option<Life>) -> String {
         let (reader, writer) = tokio::io::split(io);
         tokio::select! {
@@ -97,10 +100,11 @@ impl Connection {
         }
     }
 
-    /// Ends when nothing has come for too long. It counts pings and not a clock: a process that was stopped finds what came meanwhile first.
+    /// Sends pings, and returns when nothing has been received for too long. Silence is counted in ticks
+    /// rather than elapsed time, so that a process that was paused first reads what arrived meanwhile.
     async fn live(&self, life: Option<Life>) -> String {
         let Some(life) = life else { return std::future::pending().await };
-        // In step with the other sessions: the thread wakes up once for all of them.
+        // Align the ticks with those of the other sessions, so that the thread wakes up once for all of them.
         let every = life.ping_every.as_micros().max(1);
         let since = life.begun.elapsed().as_micros() % every;
         let first = Instant::now() + Duration::from_micros((every - since) as u64);
@@ -150,7 +154,7 @@ impl Connection {
                 }
             };
             if is_data && let Some(pause) = self.handler.pause() {
-                // What has arrived need not wait for a slow store.
+                // Flush the messages already received, so that they do not wait for the slow store.
                 self.handler.quiet();
                 pause.await;
             }
@@ -197,7 +201,7 @@ impl Connection {
         let (link, call, running) = (Arc::clone(&self.link), frame.call, Arc::clone(&self.calls));
         let before = running.fetch_add(1, Relaxed);
         if before >= 2 * CALLS_MAX {
-            // Even refusals wait for capacity: a peer that sends this many calls gets no answer.
+            // Even refusals wait for queue capacity, so calls beyond this limit are dropped without a reply.
             running.fetch_sub(1, Relaxed);
             return;
         }
@@ -219,7 +223,7 @@ impl Connection {
     }
 }
 
-/// Writes frames one behind the other, many with one call.
+/// Writes frames in order, coalescing small ones into a single write.
 pub(super) async fn write_frames(
     to: &mut (impl AsyncWrite + Unpin),
     frames: &mut Vec<Frame>,

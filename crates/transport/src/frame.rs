@@ -1,4 +1,5 @@
-//! The frame: what a connection carries once both sides have shaken hands. Drawn in `docs/formats/peer.md`.
+//! Frames, the unit of data on a connection after the handshake. The format is described in
+//! `docs/formats/peer.md`.
 
 use crate::types::Channel;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -11,20 +12,20 @@ pub(super) const HEADER_BYTES: usize = 24;
 /// Bytes of the header that the checksum covers.
 const SUMMED_BYTES: usize = 16;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A message that wants no answer.
+    /// A message that expects no reply.
     Message,
-    /// A call; its number comes back with the answer.
+    /// A call. The reply carries the same call number.
     Call,
     /// The result of a call.
     Answer,
-    /// The text that came instead of a result.
+    /// An error message in reply to a call.
     Refusal,
-    /// Says that this end is there, and wants to hear the same.
+    /// A liveness probe, which expects a pong.
     Ping,
-    /// What a ping wants to hear.
+    /// The reply to a ping.
     Pong,
     /// The sender's identity has changed.
     Identity,
@@ -44,15 +45,15 @@ impl Kind {
 pub(super) struct Frame {
     pub(super) kind: Kind,
     pub(super) channel: Channel,
-    /// Number of the call that this is or answers; else zero.
+    /// The call number, for a call or its reply; otherwise zero.
     pub(super) call: u64,
     pub(super) body: Bytes,
 }
 
-/// Why the bytes of a connection are not frames. Nothing behind them can be trusted.
+/// A framing error. No later bytes on the connection can be trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BadFrame {
-    /// Of the frame, in the connection.
+    /// The byte offset of the frame in the connection.
     offset: u64,
     what: String,
 }
@@ -68,7 +69,8 @@ impl Frame {
         HEADER_BYTES + self.body.len()
     }
 
-    /// Adds the header. The body follows it; the caller has bounded it.
+    /// Appends the header to `to`. The caller writes the body after it, and must have checked the body's
+    /// size.
     pub(super) fn put_header(&self, to: &mut BytesMut) {
         let mut summed = [0; SUMMED_BYTES];
         let mut rest = &mut summed[..];
@@ -82,12 +84,12 @@ impl Frame {
     }
 }
 
-/// Over the header's fields and the body.
+/// Computes the checksum of the header's fields and the body.
 fn checksum(summed: &[u8], body: &[u8]) -> u64 {
     xxh3_64_with_seed(body, xxh3_64(summed))
 }
 
-/// Takes frames from the front of what has been read.
+/// Decodes frames from the front of a read buffer.
 #[derive(Debug)]
 pub(super) struct Decoder {
     body_bytes_max: usize,
@@ -99,7 +101,8 @@ impl Decoder {
         Decoder { body_bytes_max, offset: 0 }
     }
 
-    /// The next frame; `Err(Ok(n))`-like answers are avoided: [`Next::Wants`] says how many more bytes help.
+    /// Removes the next frame from `from`. If the frame is incomplete, [`Next::Wants`] gives the number of
+    /// missing bytes.
     pub(super) fn next(&mut self, from: &mut BytesMut) -> Result<Next, BadFrame> {
         let Some((summed, mut rest)) = from.split_at_checked(SUMMED_BYTES) else {
             return Ok(Next::Wants(HEADER_BYTES - from.len()));
@@ -108,7 +111,7 @@ impl Decoder {
         let length = fields.get_u32_le() as usize;
         let (kind, channel) = (fields.get_u8(), fields.get_u8());
         let (zero, call) = (fields.get_u16_le(), fields.get_u64_le());
-        // Before anything is read or kept for it.
+        // Check the length before reading the body or allocating memory for it.
         if length > self.body_bytes_max {
             let most = self.body_bytes_max;
             return Err(self.bad(format!("its body is said to have {length} bytes, and {most} are the most")));
@@ -139,16 +142,16 @@ impl Decoder {
     }
 }
 
-/// The header of a frame.
+/// The result of decoding the next frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// A whole frame.
+    /// A complete frame.
     Frame(Frame),
-    /// A part of one: so many bytes more are needed to tell, or to have it whole.
+    /// The frame is incomplete. This many more bytes are needed to complete its header or its body.
     Wants(usize),
 }
 
-/// Reads all frames of these bytes; answers how many there were.
+/// Decodes all frames in `bytes` and returns their number.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn decode_all(bytes: &[u8]) -> Result<usize, String> {
     let (mut decoder, mut rest) = (Decoder::new(1 << 16), BytesMut::from(bytes));
@@ -159,7 +162,7 @@ pub fn decode_all(bytes: &[u8]) -> Result<usize, String> {
     Ok(frames)
 }
 
-/// A frame of each kind, one behind the other.
+/// Returns one encoded frame of each kind, concatenated.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn one_of_each() -> BytesMut {
     let mut bytes = BytesMut::new();
@@ -195,7 +198,7 @@ mod tests {
         bytes
     }
 
-    /// Gives the bytes in pieces that end at `cuts`, and takes what can be taken in between.
+    /// Feeds the bytes to a decoder in pieces that end at `cuts`, and collects the frames.
     fn decode(bytes: &[u8], cuts: &[usize], most: usize) -> Result<Vec<Frame>, BadFrame> {
         let (mut decoder, mut buffer, mut frames) = (Decoder::new(most), BytesMut::new(), Vec::new());
         let mut ends: Vec<_> = cuts.iter().map(|cut| cut % (bytes.len() + 1)).collect();
@@ -229,7 +232,8 @@ mod tests {
             let mut bytes = encode(&frames);
             let at = at % bytes.len();
             bytes[at] ^= 1_u8 << bit;
-            // A length that grew waits for more: what came is a beginning of what was sent.
+            // A flip that increases a length makes the decoder wait for more bytes, so it has decoded a
+            // prefix of the frames.
             if let Ok(found) = decode(&bytes, &[], 300) {
                 prop_assert!(found.len() < frames.len() && frames.starts_with(&found));
             }

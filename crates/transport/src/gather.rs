@@ -3,14 +3,14 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Turns that the other tasks of the thread get at most.
+/// The maximum number of times that `gather` yields to the thread's other tasks.
 const TURNS_MAX: usize = 4;
 
-/// No further turn begins after this: turns that take so long bring large batches anyway.
+/// `gather` stops yielding after this time. Turns that take this long produce large batches anyway.
 const GATHER_WITHIN: Duration = Duration::from_micros(500);
 
-/// Lets the thread see to its sockets and its other tasks, for as long as that changes what is `gathered`. It never waits for something to arrive: an idle
-/// thread goes on after one turn.
+/// Yields to the thread's I/O and other tasks for as long as that changes the value of `gathered`. It never
+/// waits for data to arrive: on an idle thread it returns after one turn.
 pub async fn gather<T: PartialEq>(gathered: impl Fn() -> T) {
     let (begun, mut before) = (Instant::now(), gathered());
     for _ in 0..TURNS_MAX {

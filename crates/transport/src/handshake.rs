@@ -1,4 +1,5 @@
-//! What two nodes say to each other before the first frame, and when they had better not go on. Drawn in `docs/formats/peer.md`.
+//! The handshake messages that two nodes exchange before the first frame, and the rules for rejecting a
+//! connection. The format is described in `docs/formats/peer.md`.
 
 use crate::types::{Identity, Secret};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -9,14 +10,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: [u8; 8] = *b"KVRMPEER";
 
-/// Versions of the protocol that this program speaks: the one of its own release and that of the release before.
+/// The range of supported protocol versions: that of this release and that of the previous one.
 pub(super) const VERSION_MIN: u16 = 1;
 pub(super) const VERSION_MAX: u16 = 1;
 
-/// Bytes of a greeting, and of the answer to it. They never change, whatever else does.
+/// The size of a greeting and of the answer to it. It is the same in all protocol versions.
 pub(super) const GREETING_BYTES: usize = 16;
 
-/// Bytes of a record before its body (length, kind), behind it (checksum), and its body at most.
+/// The sizes of a record's header (length and kind), of its trailing checksum, and of its largest body.
 const RECORD_HEADER_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
 pub(super) const RECORD_BYTES_MAX: usize = 4096;
@@ -25,10 +26,10 @@ const NONCE_BYTES: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
 const REASON_BYTES_MAX: usize = 1024;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The control lane of a session: with it the session begins and ends.
+    /// The control lane of a session. The session begins and ends with this connection.
     Control,
     /// A data lane of a session.
     Data(u8),
@@ -55,7 +56,7 @@ impl Purpose {
     }
 }
 
-/// The first bytes of the side that connects; in clear, also with TLS.
+/// The first bytes sent by the dialling side. They are in plain text even when TLS is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub(super) versions: (u16, u16),
@@ -89,20 +90,20 @@ pub(super) struct Answer {
 /// Whether the connection is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It does: with TLS if the greeting said so, then with records.
+    /// Accepted. The TLS handshake follows if the greeting asked for it, and then the records.
     GoOn,
-    /// This node speaks over TLS only.
+    /// This node requires TLS.
     WantsTls,
-    /// This node has no certificate to speak TLS with.
+    /// This node has no TLS certificate.
     HasNoTls,
-    /// No version of the protocol is known to both.
+    /// The nodes have no protocol version in common.
     Versions,
 }
 
 const VERDICTS: [Verdict; 4] = [Verdict::GoOn, Verdict::WantsTls, Verdict::HasNoTls, Verdict::Versions];
 
 impl Answer {
-    /// The answer of a node to this greeting.
+    /// Returns the answer to `greeting`. `tls` is whether this node uses TLS.
     pub(super) fn to(greeting: &Greeting, tls: bool) -> Answer {
         let verdict = match (version(greeting.versions), greeting.tls, tls) {
             (None, ..) => Verdict::Versions,
@@ -124,7 +125,8 @@ impl Answer {
         Ok(Answer { versions, verdict })
     }
 
-    /// Why the connection ends, if it does; in words that fit both sides, `theirs` being the versions of the other one.
+    /// Returns the reason for a rejection as an error, worded so that it applies to either side. `theirs` is
+    /// the other side's version range.
     pub(super) fn reason(self, theirs: (u16, u16)) -> Result<(), String> {
         let (least, most) = theirs;
         Err(match self.verdict {
@@ -139,7 +141,7 @@ impl Answer {
     }
 }
 
-/// The version that two nodes speak: the highest that both know.
+/// Returns the highest protocol version that both nodes support.
 fn version((least, most): (u16, u16)) -> Option<u16> {
     let both = most.min(VERSION_MAX);
     (both >= least.max(VERSION_MIN)).then_some(both)
@@ -163,28 +165,28 @@ fn read_greeting(bytes: &[u8; GREETING_BYTES]) -> Result<((u16, u16), [u8; 4]), 
     Ok((versions, last))
 }
 
-/// Who one side is and what it wants.
+/// The record in which each side states its identity and the connection's parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) identity: Identity,
     pub(super) purpose: Purpose,
-    /// Number of the session that the connection belongs to, by the side that connects.
+    /// The number of the connection's session, chosen by the dialling side.
     pub(super) session: u64,
-    /// Data lanes that this side would have.
+    /// The number of data lanes that this side proposes.
     pub(super) lanes: u8,
     /// Whether this side has a cluster secret.
     pub(super) secret: bool,
-    /// The challenge of this side.
+    /// This side's random challenge.
     pub(super) nonce: [u8; NONCE_BYTES],
 }
 
-/// What the two sides send each other after the greeting.
+/// A handshake message after the greeting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     Hello(Hello),
-    /// That this side knows the secret; empty if there is none.
+    /// The proof that this side knows the cluster secret; empty if there is no secret.
     Proof(Bytes),
-    /// Why this side ends the connection.
+    /// The reason why this side closes the connection.
     Refusal(String),
 }
 
@@ -214,7 +216,8 @@ impl Record {
         bytes.freeze()
     }
 
-    /// How many bytes the record has that begins so; `None` if more of its beginning is needed.
+    /// Returns the total size of the record that starts with `begin`, or `None` if more bytes are needed to
+    /// tell.
     pub(super) fn length(begin: &[u8]) -> Result<Option<usize>, String> {
         let Some(mut length) = begin.get(..4) else { return Ok(None) };
         let body = length.get_u32_le() as usize;
@@ -226,7 +229,7 @@ impl Record {
         Ok(Some(RECORD_HEADER_BYTES + body + CHECKSUM_BYTES))
     }
 
-    /// Reads a whole record.
+    /// Decodes a complete record.
     pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
         let torn = || "a record of its handshake is torn".to_owned();
         if Record::length(bytes)? != Some(bytes.len()) {
@@ -258,7 +261,7 @@ impl Hello {
         put_identity(&self.identity, to);
     }
 
-    /// `None` if the body ends too early.
+    /// Decodes a hello, or returns `None` if the body is truncated.
     fn read(mut body: &[u8]) -> Option<Result<Hello, String>> {
         let mut nonce = [0; NONCE_BYTES];
         body.try_copy_to_slice(&mut nonce).ok()?;
@@ -271,7 +274,7 @@ impl Hello {
     }
 }
 
-/// Whatever follows an identity in a later version is left alone.
+/// Encodes an identity. Readers ignore trailing bytes, so later versions can append fields.
 pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
     to.put_u64_le(identity.store.0);
     to.put_u8(u8::from(identity.cluster.is_some()));
@@ -295,7 +298,7 @@ pub(super) fn read_identity(mut body: &[u8]) -> Option<Identity> {
     Some(Identity { store, name, cluster: has.then_some(cluster), empty, map_version, life })
 }
 
-/// Why a node has no session with another.
+/// Checks that two nodes may have a session, and returns the reason if not.
 pub(super) fn judge(me: &Identity, other: &Identity) -> Result<(), String> {
     if me.store == other.store {
         return Err("it has the same store id: it is this node itself, or a copy of its data folder".into());
@@ -303,7 +306,8 @@ pub(super) fn judge(me: &Identity, other: &Identity) -> Result<(), String> {
     judge_clusters(me, other)
 }
 
-/// Why a node answers no question of another. One with the same store may ask: it has to learn that the store is in use.
+/// Checks that two nodes do not belong to different clusters. This is the only identity check for a single
+/// call: a node with the same store id may call, so that it can learn that the store is in use.
 pub(super) fn judge_clusters(me: &Identity, other: &Identity) -> Result<(), String> {
     match (me.cluster, other.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => {
@@ -314,7 +318,7 @@ pub(super) fn judge_clusters(me: &Identity, other: &Identity) -> Result<(), Stri
     }
 }
 
-/// Why this side with or without a secret does not speak with that one.
+/// Checks that either both sides have a cluster secret or neither has.
 pub(super) fn judge_secrets(mine: bool, theirs: bool) -> Result<(), String> {
     if mine == theirs {
         return Ok(());
@@ -322,21 +326,22 @@ pub(super) fn judge_secrets(mine: bool, theirs: bool) -> Result<(), String> {
     Err("one node has a cluster secret, the other has none: give both the same --cluster-secret-file".into())
 }
 
-/// Which side proves that it knows the secret. The two prove different things: what one says can't be said back to it.
+/// The side that proves knowledge of the secret. The two sides' proofs differ, so that a proof cannot be
+/// reflected back to its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Dialer,
     Acceptor,
 }
 
-/// The proof of one side, over everything that both have said before.
+/// Computes one side's proof over the handshake transcript `said`.
 pub(super) fn prove(secret: Option<&Secret>, side: Side, said: &[&[u8]]) -> Bytes {
     secret.map_or_else(Bytes::new, |secret| {
         Bytes::copy_from_slice(&proof(secret, side, said).finalize().into_bytes())
     })
 }
 
-/// Whether the other side knows the secret. Takes as long whatever it said.
+/// Verifies the other side's proof, in constant time.
 pub(super) fn is_proven(secret: Option<&Secret>, side: Side, said: &[&[u8]], found: &[u8]) -> bool {
     secret.map_or(found.is_empty(), |secret| proof(secret, side, said).verify_slice(found).is_ok())
 }
@@ -355,17 +360,17 @@ fn proof(secret: &Secret, side: Side, said: &[&[u8]]) -> Hmac<Sha256> {
     mac
 }
 
-/// Not more than so many bytes of a text.
+/// Truncates text to at most `bytes_max` bytes, at a character boundary.
 fn cut(text: &str, bytes_max: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes_max)).unwrap_or_default()
 }
 
-/// Text of another node, made safe for a log.
+/// Sanitizes text from another node for logging.
 fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// Reads these bytes as everything that a handshake may hold.
+/// Runs every handshake decoder on `bytes`, for fuzzing.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn decode_handshake(bytes: &[u8]) -> Result<(), String> {
     if let Some(greeting) = bytes.first_chunk() {
@@ -381,7 +386,7 @@ pub fn decode_handshake(bytes: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// What handshakes are made of, for tests and as bytes to begin fuzzing with.
+/// Example handshake messages, for tests and as a fuzzing corpus.
 #[cfg(any(test, feature = "fuzzing"))]
 #[path = "handshake_examples.rs"]
 pub(crate) mod examples;

@@ -19,7 +19,7 @@ pub(super) fn records() -> [Record; 3] {
     [Record::Hello(hello()), Record::Proof(Bytes::from_static(&[1; 32])), Record::Refusal("no".into())]
 }
 
-/// One of each, one behind the other.
+/// Returns one encoded record of each kind, concatenated.
 pub(crate) fn all_records() -> Vec<u8> {
     records().iter().flat_map(Record::encode).collect()
 }

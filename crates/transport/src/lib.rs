@@ -1,7 +1,8 @@
-//! Sessions between nodes: framed messages over TCP (TLS when configured), one control connection and some data lanes for each pair of nodes.
+//! Sessions between nodes: framed messages over TCP, or TLS if configured. Each pair of nodes has one control
+//! connection and several data lanes.
 //!
-//! What is drawn in `docs/formats/peer.md` is read and written here. Control lanes live on a thread of their own, so that neither a busy shard nor a
-//! slow disk makes a node look dead.
+//! This crate implements the format described in `docs/formats/peer.md`. Control lanes run on a dedicated
+//! thread, so that neither a busy shard nor a slow disk makes a node appear dead.
 #![forbid(unsafe_code)]
 
 mod backoff;
@@ -50,12 +51,13 @@ use threads::{Runtimes, Threads};
 use tls::Tls;
 use tokio::runtime::Handle;
 
-/// Why a transport can't start: certificates that can't be used, or a listener that can't be served.
+/// An error starting a transport, caused by unusable certificates or an unusable listener.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(String);
 
-/// The sessions of a node with its peers. It ends with [`Transport::stop`], or when the last clone is dropped.
+/// A node's sessions with its peers. The transport shuts down on [`Transport::stop`], or when the last clone
+/// is dropped.
 #[derive(Clone)]
 pub struct Transport {
     sessions: Arc<Sessions>,
@@ -63,7 +65,8 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Listens for other nodes. No connection is opened before [`Transport::set_peers`].
+    /// Starts the transport and listens for other nodes. It does not connect to peers before
+    /// [`Transport::set_peers`].
     pub fn start(
         settings: TransportSettings,
         listener: TcpListener,
@@ -91,12 +94,13 @@ impl Transport {
         Ok(Transport { sessions, threads: Arc::new(threads) })
     }
 
-    /// What this node says of itself from now on; its peers are told. Its store stays the same.
+    /// Updates this node's identity and notifies its peers. The store id must stay the same.
     pub fn set_identity(&self, identity: Identity) {
         self.sessions.set_identity(identity);
     }
 
-    /// Keeps one session with each of these nodes (host:port), and ends those with others that were named here before.
+    /// Sets the peers, with their `host:port` addresses. Maintains one session with each of them, and closes
+    /// the sessions with former peers.
     pub fn set_peers(&self, peers: &[(StoreId, String)]) {
         let sessions = &self.sessions;
         let me = sessions.me();
@@ -106,12 +110,12 @@ impl Transport {
             .set(&others, |peer| sessions.control.spawn(Arc::clone(sessions).keep(peer)).abort_handle());
     }
 
-    /// What the peers are called in the log.
+    /// Sets the names used for peers in log messages.
     pub fn set_names(&self, names: &[(StoreId, String)]) {
         self.sessions.peers.set_names(names);
     }
 
-    /// Takes no session with these stores any more: they have left the cluster for good.
+    /// Refuses sessions with these stores from now on, because they have left the cluster permanently.
     pub fn set_left(&self, stores: BTreeSet<StoreId>) {
         self.sessions.peers.set_left(stores);
     }
@@ -122,7 +126,8 @@ impl Transport {
         self.sessions.peers.link(to, lane)?.send(channel, body)
     }
 
-    /// Calls a node, and waits for its answer not longer than `deadline`. To be awaited where tokio has timers.
+    /// Calls a node and waits up to `deadline` for the reply. Must be awaited on a Tokio runtime with timers
+    /// enabled.
     pub fn call(
         &self,
         to: StoreId,
@@ -135,8 +140,8 @@ impl Transport {
         async move { call?.wait(deadline).await }
     }
 
-    /// Calls the node at an address, over a connection of its own; answers which node that was,
-    /// too.
+    /// Calls the node at `address` over a dedicated connection. Returns that node's identity along with the
+    /// reply.
     pub fn ask(
         &self,
         address: &str,
@@ -152,12 +157,12 @@ impl Transport {
         self.sessions.peers.is_up(store)
     }
 
-    /// How long the way to a node and back took lately, in microseconds; 0: not known.
+    /// Returns the latest round-trip time to a node in microseconds, or 0 if it is unknown.
     pub fn round_trip_micros(&self, store: StoreId) -> u64 {
         self.sessions.peers.round_trip_micros(store)
     }
 
-    /// What a peer says of itself, while there is a session with it.
+    /// Returns a peer's identity, if there is a session with it.
     #[cfg(test)]
     pub(crate) fn identity_of(&self, store: StoreId) -> Option<Identity> {
         self.sessions.peers.session(store).map(|session| session.identity.lock().clone())
@@ -168,30 +173,32 @@ impl Transport {
         self.sessions.certificates.as_ref().map(|certificates| certificates.status())
     }
 
-    /// What went and came.
+    /// Returns the traffic statistics.
     pub fn stats(&self) -> TransportStats {
         TransportStats { peers: self.sessions.peers.stats() }
     }
 
-    /// The thread that carries the control lanes. What it is given ends with the transport, and must not keep it for long: peers that are not answered take
-    /// the node for dead.
+    /// Returns the runtime of the thread that runs the control lanes. Tasks spawned on it end with the
+    /// transport. They must not block it for long, because peers that get no reply consider the node dead.
     pub fn control_thread(&self) -> &Handle {
         &self.sessions.control
     }
 
-    /// The threads that carry the data lanes and are to serve clients, too; none: see [`TransportSettings::shared_threads`].
+    /// Returns the runtimes of the threads that run the data lanes and also serve clients. Empty if
+    /// [`TransportSettings::shared_threads`] is 0.
     pub fn shared_threads(&self) -> &[Handle] {
         let is_shared = self.sessions.settings.shared_threads > 0;
         if is_shared { &self.sessions.data } else { &[] }
     }
 
-    /// Ends all sessions and threads. A thread of the transport that calls it is not waited for.
+    /// Closes all sessions and joins the threads. If called from one of the transport's threads, does not
+    /// wait for that thread.
     pub fn stop(&self) {
         self.threads.stop();
     }
 }
 
-/// What the readers are tried with: targets of `fuzz/` and bytes for each.
+/// Returns the seed corpus for the decoders: the name of each target in `fuzz/`, with input bytes for it.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn corpus() -> [(&'static str, Vec<u8>); 2] {
     [("frame", frame::one_of_each().to_vec()), ("handshake", handshake::examples::all_records())]

@@ -1,4 +1,5 @@
-//! Single calls between nodes that need not be peers: what bootstrap and joining are made of. A connection for each.
+//! Single calls between nodes that need not be peers, used for bootstrap and joining. Each call has its own
+//! connection.
 
 use crate::connect::{Caller, DialRequest, Established, dial};
 use crate::connection::{Io, write_frames};
@@ -18,7 +19,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 const READ_BYTES: usize = 64 << 10;
 
-/// How far a question has come. Decided under its lock: a question that was given up is not sent afterwards.
+/// The progress of a call. It changes under a lock, so that a call that was abandoned is never sent
+/// afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Waiting,
@@ -26,7 +28,7 @@ enum Progress {
     GivenUp,
 }
 
-/// Asks the node at an address.
+/// Makes a single call to the node at `address`.
 pub(super) async fn ask(
     sessions: Arc<Sessions>,
     address: String,
@@ -83,7 +85,7 @@ async fn ask_now(
     }
 }
 
-/// Answers a node that asks.
+/// Serves a single call on an incoming connection.
 pub(super) async fn serve(
     sessions: &Sessions,
     guest: Caller,

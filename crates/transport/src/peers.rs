@@ -1,4 +1,4 @@
-//! The table of peers: who there is to speak with, and over which connections now.
+//! The table of peers and their current sessions.
 
 use crate::send_queue::Link;
 use crate::stats::{Counts, PeerStats, add};
@@ -15,9 +15,9 @@ use tokio::task::AbortHandle;
 /// A control connection and the data lanes that belong to it.
 pub(super) struct Session {
     pub(super) peer: StoreId,
-    /// Given by the side that dialled; data lanes name it.
+    /// The session number, chosen by the dialling side. Data lanes use it to identify their session.
     pub(super) number: u64,
-    /// Who dialled.
+    /// The node that dialled.
     pub(super) dialler: StoreId,
     pub(super) control: Arc<Link>,
     pub(super) identity: Mutex<Identity>,
@@ -75,15 +75,16 @@ impl Session {
     }
 }
 
-/// Why there is no session with a node that was removed; both sides read it.
+/// The reason for refusing a session with a removed node, worded to apply to either side.
 const LEFT: &str = "its store was removed from the cluster, or replaced, for good";
 
-/// Why there is no session with a node whose store another one has; both sides read it.
+/// The reason for refusing a node whose store id is in use by another process, worded to apply to either
+/// side.
 const TWIN: &str =
     "another process with the same store has a session: one of them has a copy of its data folder";
 
-/// Whether two processes have the same store id: the session that was there first stays. A
-/// restarted node sees this only until its last session has ended.
+/// Returns whether two different processes have the same store id, in which case the existing session is
+/// kept. A restarted node is refused for this reason only until its previous session has ended.
 fn is_twin(before: &Identity, now: &Identity) -> bool {
     before.life != now.life && before.life != 0 && now.life != 0
 }
@@ -92,16 +93,16 @@ fn is_twin(before: &Identity, now: &Identity) -> bool {
 struct Peer {
     /// The node's name in the cluster map, if it has one.
     name: Option<String>,
-    /// Where it listens, if it is one to keep a session with.
+    /// The node's address, if this node should maintain a session with it.
     address: Option<String>,
     session: Option<Arc<Session>>,
-    /// Lanes that broke since the start.
+    /// The number of connection losses since startup.
     losses: u64,
     counts: Arc<Counts>,
     keeper: Option<AbortHandle>,
 }
 
-/// What a watcher is told of a peer.
+/// The reachability of a peer, as seen by the watcher task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Reach {
     pub(super) up: bool,
@@ -111,9 +112,9 @@ pub(super) struct Reach {
 #[derive(Default)]
 pub(super) struct Peers {
     peers: RwLock<HashMap<StoreId, Peer>>,
-    /// These have left the cluster for good.
+    /// The stores that have left the cluster permanently.
     left: RwLock<BTreeSet<StoreId>>,
-    /// A peer joined or left the list.
+    /// Notified when the peers or their connections change.
     pub(super) changed: Notify,
 }
 
@@ -132,7 +133,7 @@ impl Peers {
         self.peers.read().get(&of)?.address.clone()
     }
 
-    /// What a node is called, for people.
+    /// Returns a node's name for log messages.
     pub(super) fn name(&self, of: StoreId) -> String {
         let known = self.peers.read().get(&of).and_then(|peer| peer.name.clone());
         known.unwrap_or_else(|| "a node".to_owned())
@@ -160,7 +161,8 @@ impl Peers {
         self.session(store).is_some_and(|session| session.is_whole())
     }
 
-    /// Makes `wanted` those to keep sessions with: `keep` starts what does that. Sessions with those that were wanted before end.
+    /// Sets the peers to maintain sessions with, and closes the sessions of former peers. `keep` spawns the
+    /// task that maintains the session with a new peer.
     pub(super) fn set(&self, wanted: &[(StoreId, String)], keep: impl Fn(StoreId) -> AbortHandle) {
         let mut peers = self.peers.write();
         let mut gone = Vec::new();
@@ -186,10 +188,10 @@ impl Peers {
         self.changed.notify_one();
     }
 
-    /// Sessions of these stores are refused from now on, and those that there are end.
+    /// Refuses sessions with these stores from now on, and closes existing ones.
     pub(super) fn set_left(&self, stores: BTreeSet<StoreId>) {
         let gone: Vec<StoreId> = stores.iter().copied().collect();
-        // Before it is looked for sessions: none begins afterwards.
+        // Update the set before looking for sessions, so that no new one can begin afterwards.
         *self.left.write() = stores;
         let ended: Vec<_> = gone.into_iter().filter_map(|store| self.session(store)).collect();
         for session in ended {
@@ -197,7 +199,8 @@ impl Peers {
         }
     }
 
-    /// A session takes the place of the one before. When both sides dial at one moment, that of the lower store stays.
+    /// Registers a session, replacing the previous one. If both sides dial at the same time, the session
+    /// dialled by the lower store id wins.
     pub(super) fn begin(&self, session: &Arc<Session>) -> Result<(), String> {
         let mut peers = self.peers.write();
         if self.left.read().contains(&session.peer) {
@@ -226,7 +229,7 @@ impl Peers {
         Ok(())
     }
 
-    /// A data lane joins its session.
+    /// Attaches a data lane to its session.
     pub(super) fn attach(&self, peer: StoreId, session: u64, link: &Arc<Link>) -> Result<(), String> {
         let current = self.session(peer).filter(|current| current.number == session);
         let current = current.ok_or("there is no such session")?;
@@ -246,7 +249,7 @@ impl Peers {
         Ok(())
     }
 
-    /// A control connection ended, and its session with it.
+    /// Closes a session whose control connection has ended.
     pub(super) fn end(&self, session: &Arc<Session>, reason: &str) {
         let mut peers = self.peers.write();
         if let Some(peer) = peers.get_mut(&session.peer)
@@ -260,7 +263,7 @@ impl Peers {
         self.changed.notify_one();
     }
 
-    /// A data lane ended.
+    /// Removes a data lane whose connection has ended.
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
         let Some(session) = self.session(peer) else { return };

@@ -5,7 +5,7 @@ use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The certificates of a file, at least one.
+/// Reads the certificates in a file. Fails if there are none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
@@ -15,12 +15,12 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
     }
 }
 
-/// The private key of a file.
+/// Reads the private key in a file.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, "a private key", error))
 }
 
-/// The authorities of a file, and when the last of them expires, in Unix seconds.
+/// Reads the CA certificates in a file. Also returns their latest expiry, in Unix seconds.
 pub fn read_authorities(path: &Path) -> Result<(RootCertStore, Option<i64>), String> {
     let authorities = read_certificates(path)?;
     let last = ends(&authorities).max();
@@ -31,8 +31,8 @@ pub fn read_authorities(path: &Path) -> Result<(RootCertStore, Option<i64>), Str
     Ok((roots, last))
 }
 
-/// When certificates expire, in Unix seconds. One that can't be parsed for this is judged by the
-/// peer that verifies it.
+/// Returns the expiry times of certificates, in Unix seconds. A certificate that cannot be parsed is skipped,
+/// and left to the peer that verifies it.
 pub fn ends(certificates: &[CertificateDer<'static>]) -> impl Iterator<Item = i64> {
     let end = |der: &CertificateDer<'_>| {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;

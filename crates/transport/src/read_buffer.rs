@@ -1,21 +1,23 @@
-//! What a connection reads into. Frames are taken out of it without a copy, so they share its memory.
+//! The read buffer of a connection. Frames are split off without copying, so they share its memory.
 
 use bytes::BytesMut;
 
-/// Bytes that are read at one time, at least and at most. What a header says of its body reserves no more than that before it comes.
+/// The minimum and maximum space reserved for one read. The body length in a header never causes more to be
+/// allocated before the bytes arrive.
 const READ_BYTES_MIN: usize = 64 << 10;
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// As long as so much of it is left, in bytes, a buffer is read into: frames that are still used keep it from being used again.
+/// A buffer keeps being filled while it has this many free bytes, since frames still in use prevent its
+/// memory from being reused.
 const READ_BYTES_LEFT: usize = 16 << 10;
 
-/// A buffer of more bytes is not read into again once a frame was taken out of it.
+/// A buffer larger than this is replaced once a frame has been split off it.
 const KEPT_BYTES_MAX: usize = 4 * READ_BYTES_MIN;
 
-/// The bytes that have been read and are no whole frame yet.
+/// Holds the bytes that have been read but do not form a complete frame yet.
 pub(super) struct ReadBuffer {
     bytes: BytesMut,
-    /// The size of the memory behind `bytes`. However few bytes are left in it, they keep all of it.
+    /// The size of the allocation that backs `bytes`. Even a few remaining bytes keep all of it alive.
     allocated_bytes: usize,
 }
 
@@ -24,12 +26,13 @@ impl ReadBuffer {
         ReadBuffer { bytes: BytesMut::with_capacity(READ_BYTES_MIN), allocated_bytes: READ_BYTES_MIN }
     }
 
-    /// To take frames from its front, and to read at its end.
+    /// Returns the buffer, for splitting frames off its front and reading into its end.
     pub(super) fn bytes(&mut self) -> &mut BytesMut {
         &mut self.bytes
     }
 
-    /// Makes space for some of the `wanted_bytes` that the next frame lacks. Memory of a long frame that was taken is released.
+    /// Reserves space for some of the `wanted_bytes` that the next frame is missing. Releases the memory of a
+    /// large frame that has been split off.
     pub(super) fn make_space(&mut self, wanted_bytes: usize) {
         let is_taken = self.bytes.capacity() < self.allocated_bytes;
         if is_taken && self.allocated_bytes > KEPT_BYTES_MAX {
@@ -49,7 +52,8 @@ impl ReadBuffer {
 mod tests {
     use super::*;
 
-    /// The few bytes that were left behind a frame of 10 MiB kept all of its memory as long as the connection lived.
+    /// Regression test: a few bytes left after a 10 MiB frame kept all of its memory alive for the lifetime
+    /// of the connection.
     #[test]
     fn a_long_frame_leaves_no_memory_behind() {
         let (mut buffer, mut missing) = (ReadBuffer::new(), 10 << 20);
@@ -69,7 +73,7 @@ mod tests {
         assert_eq!(buffer.allocated_bytes, READ_BYTES_MIN);
     }
 
-    /// Short frames are read into the same memory again and again.
+    /// Short frames reuse the same memory.
     #[test]
     fn a_buffer_of_short_frames_is_kept() {
         let mut buffer = ReadBuffer::new();

@@ -1,6 +1,7 @@
-//! One connection of a session as senders see it: a queue bounded in bytes, and the calls that wait for answers.
+//! The sending side of a connection: a queue bounded in bytes, and the calls that are waiting for replies.
 //!
-//! A call is *not sent* as long as it waits in the queue, and *lost* from the moment when the writer has taken it: both are decided under one lock.
+//! A failed call counts as *not sent* while it is in the queue, and as *lost* once the writer has taken it.
+//! One lock decides between the two.
 
 use crate::frame::{Frame, HEADER_BYTES, Kind};
 use crate::gather::gather;
@@ -15,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// What one write carries at most, unless a single frame is larger.
+/// The writer stops taking frames for one write once they reach this size.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// What a link may keep.
+/// The size limits of a link.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) queue_bytes_max: usize,
@@ -31,9 +32,9 @@ pub(super) struct Link {
     pub(super) bounds: Bounds,
     pub(super) counts: Arc<Counts>,
     state: Mutex<State>,
-    /// There is something for the writer.
+    /// Notified when there are frames for the writer.
     wake: Notify,
-    /// There is capacity again.
+    /// Notified when the queue has capacity again.
     capacity: Notify,
     closed: watch::Sender<bool>,
 }
@@ -41,23 +42,23 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 struct State {
     queue: VecDeque<Frame>,
-    /// Bytes of the queue and of what is being written.
+    /// The size of the queued frames plus those being written, in bytes.
     bytes: usize,
     calls: HashMap<u64, Waiting>,
     calls_begun: u64,
-    /// Why there is no connection any more.
+    /// The reason why the link was closed, if it was.
     end: Option<String>,
 }
 
 #[derive(Debug)]
 struct Waiting {
-    /// Whether the writer has taken it.
+    /// Whether the writer has taken the call from the queue.
     sent: bool,
     answer: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
-/// A call that waits for its answer. When dropped, the call is removed, and not sent if that has
-/// not happened yet.
+/// A call that is waiting for its reply. Dropping it cancels the call, which is then not sent if it is still
+/// queued.
 pub(super) struct Call {
     link: Arc<Link>,
     number: u64,
@@ -77,7 +78,7 @@ impl Link {
         })
     }
 
-    /// Takes a message.
+    /// Queues a message.
     pub(super) fn send(&self, channel: Channel, body: Bytes) -> Result<(), NotSent> {
         let frame = Frame { kind: Kind::Message, channel, call: 0, body };
         self.check(&frame)?;
@@ -88,7 +89,7 @@ impl Link {
         Ok(())
     }
 
-    /// Takes a call.
+    /// Queues a call.
     pub(super) fn call(self: &Arc<Self>, channel: Channel, body: Bytes) -> Result<Call, NotSent> {
         let mut frame = Frame { kind: Kind::Call, channel, call: 0, body };
         self.check(&frame)?;
@@ -105,8 +106,8 @@ impl Link {
         Ok(Call { link: Arc::clone(self), number, answer })
     }
 
-    /// Takes an answer as soon as there is capacity. The number of answers is bounded by the calls
-    /// that are worked on at one time.
+    /// Queues the reply to a call as soon as there is capacity. The number of waiting replies is bounded by
+    /// the limit on concurrent calls.
     pub(super) async fn answer(&self, call: u64, result: Result<Bytes, String>) {
         let mut frame = match result {
             Ok(body) if body.len() > self.bounds.frame_bytes_max => {
@@ -127,11 +128,11 @@ impl Link {
         self.wake.notify_one();
     }
 
-    /// Takes a frame of the session itself, whatever waits.
+    /// Queues one of the session's own frames (ping, pong or identity), even if the queue is full.
     pub(super) fn send_own(&self, kind: Kind, body: Bytes) {
         let mut state = self.state.lock();
         let frame = Frame { kind, channel: Channel::Control, call: 0, body };
-        // One of a kind says all: an identity's place is taken by the newer one.
+        // One frame of each kind is enough; a newer identity replaces a queued one.
         if let Some(waits) = state.queue.iter_mut().find(|waits| waits.kind == kind) {
             let added = frame.bytes();
             let removed = std::mem::replace(waits, frame).bytes();
@@ -166,7 +167,7 @@ impl Link {
         {
             if frame.kind == Kind::Call {
                 let Some(waiting) = state.calls.get_mut(&frame.call) else {
-                    // No caller waits any more: each was told that its call was not sent.
+                    // The caller has given up and was told that the call was not sent, so it must be skipped.
                     forgotten += frame.bytes();
                     continue;
                 };
@@ -179,7 +180,7 @@ impl Link {
         bytes
     }
 
-    /// So many bytes have left.
+    /// Records that frames have been written, and releases their queue capacity.
     pub(super) fn written(&self, frames: usize, bytes: usize) {
         self.state.lock().bytes -= bytes;
         self.capacity.notify_waiters();
@@ -188,7 +189,7 @@ impl Link {
         add(&self.counts.writes, 1);
     }
 
-    /// The answer to a call has arrived. It is dropped if the caller waits no more.
+    /// Delivers the reply to a call. It is dropped if the caller is no longer waiting.
     pub(super) fn answered(&self, call: u64, result: Result<Bytes, CallError>) {
         let waiting = self.state.lock().calls.remove(&call);
         if let Some(waiting) = waiting {
@@ -196,7 +197,7 @@ impl Link {
         }
     }
 
-    /// There is no connection any more. Tells those who wait what became of their calls.
+    /// Closes the link, and fails each pending call as either not sent or lost.
     pub(super) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         if state.end.is_some() {
@@ -222,7 +223,7 @@ impl Link {
         *self.closed.borrow()
     }
 
-    /// Why there is no connection any more.
+    /// Returns the reason why the link was closed, if it was.
     pub(super) fn end(&self) -> Option<String> {
         self.state.lock().end.clone()
     }
@@ -251,8 +252,8 @@ impl Link {
         }
     }
 
-    /// The caller waits no more. Answers whether the call was sent, `None` if its outcome is known
-    /// already.
+    /// Removes a call whose caller is no longer waiting. Returns whether it was sent, or `None` if it has
+    /// already completed.
     fn forget(&self, call: u64) -> Option<bool> {
         self.state.lock().calls.remove(&call).map(|waiting| waiting.sent)
     }
@@ -278,7 +279,7 @@ impl State {
 }
 
 impl Call {
-    /// The answer, or what is known of the call when the time is over.
+    /// Waits for the reply. On timeout, the error says whether the call was sent.
     pub(super) async fn wait(mut self, deadline: Duration) -> Result<Bytes, CallError> {
         let lost = || CallError::Lost("the connection ended".into());
         match tokio::time::timeout(deadline, &mut self.answer).await {

@@ -82,7 +82,7 @@ fn a_call_whose_time_is_over_after_it_was_taken_is_lost() {
     let call = link.call(Channel::Forward, body()).unwrap();
     let number = take(&link)[0].call;
     assert_eq!(wait(call), Err(CallError::Lost("the time was over".into())));
-    // An answer that arrives too late has no receiver.
+    // A reply that arrives too late has no receiver.
     link.answered(number, Ok(body()));
 }
 

@@ -1,4 +1,5 @@
-//! What the threads of a transport share, and what they do: keep sessions with peers, take in those that connect.
+//! The state shared by a transport's threads, and the tasks that maintain sessions with peers and accept
+//! incoming connections.
 
 use crate::backoff::Backoff;
 use crate::certificates::Certificates;
@@ -24,10 +25,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Connections in a handshake, or with a call outside of a session, at one time.
+/// The maximum number of incoming connections that are in a handshake or serving a call outside a session.
 const UNAUTHENTICATED_MAX: usize = 256;
 
-/// Complaints that are kept, so that each is logged once.
+/// The maximum number of warnings remembered in order to log each only once.
 const WARNINGS_MAX: usize = 256;
 
 pub(super) struct Sessions {
@@ -37,15 +38,15 @@ pub(super) struct Sessions {
     pub(super) handler: Arc<dyn Handler>,
     pub(super) peers: Peers,
     pub(super) control: Handle,
-    /// Those of the threads that carry the data lanes.
+    /// The runtimes of the threads that run the data lanes.
     pub(super) data: Vec<Handle>,
     pub(super) unauthenticated: Arc<Semaphore>,
     begun: Instant,
-    /// The last complaint about each node or address.
+    /// The last warning about each node or address.
     warnings: Mutex<HashMap<String, String>>,
 }
 
-/// Says when a connection's work ended, also if its task was ended.
+/// A guard that reports why a connection ended, even if its task was aborted.
 struct AtEnd<F: FnMut(&str)>(F, String);
 
 impl<F: FnMut(&str)> Drop for AtEnd<F> {
@@ -80,7 +81,7 @@ impl Sessions {
         self.identity.read().store
     }
 
-    /// The thread that carries a data lane.
+    /// Returns the runtime of the thread that runs a data lane.
     fn thread_of(&self, lane: u8) -> &Handle {
         let thread = usize::from(lane).checked_rem(self.data.len()).and_then(|thread| self.data.get(thread));
         thread.unwrap_or(&self.control)
@@ -100,7 +101,7 @@ impl Sessions {
         Bounds { queue_bytes_max, frame_bytes_max }
     }
 
-    /// Runs what may take as long as connecting may.
+    /// Runs a future with the connect timeout.
     pub(super) async fn in_time<T>(
         &self,
         what: impl Future<Output = Result<T, String>>,
@@ -111,9 +112,8 @@ impl Sessions {
             .unwrap_or_else(|_| Err(format!("{NOT_THERE}it takes longer than {} ms", most.as_millis())))
     }
 
-    /// Logs a reason once, until it changes or a connection succeeds. An unreachable peer is no
-    /// fault by itself: nodes start one after the other, and one that stays away is in the list of
-    /// problems.
+    /// Logs a reason once, until it changes or a connection succeeds. An unreachable peer is only logged at
+    /// info level: nodes start at different times, and one that stays down appears in the list of problems.
     pub(super) fn log_warning(&self, about: &str, reason: &str) {
         let mut warnings = self.warnings.lock();
         if warnings.len() >= WARNINGS_MAX {
@@ -133,7 +133,7 @@ impl Sessions {
         self.warnings.lock().remove(about);
     }
 
-    /// The identity of this node is another now.
+    /// Updates this node's identity and sends it to all peers.
     pub(super) fn set_identity(&self, identity: Identity) {
         let mut body = BytesMut::new();
         put_identity(&identity, &mut body);
@@ -144,7 +144,7 @@ impl Sessions {
         }
     }
 
-    /// Tells the handler who came and went.
+    /// Notifies the handler when peers become reachable or unreachable.
     pub(super) async fn watch(self: Arc<Self>) {
         let mut told: HashMap<StoreId, Reach> = HashMap::new();
         loop {
@@ -162,7 +162,8 @@ impl Sessions {
         }
     }
 
-    /// Keeps a session with a peer, as long as it is one. The lower store dials; the other one only if it waited in vain.
+    /// Maintains a session with a node for as long as it is a peer. The node with the lower store id dials;
+    /// the other dials only if it has waited without being called.
     pub(super) async fn keep(self: Arc<Self>, peer: StoreId) {
         let settings = &self.settings;
         let (me, mut backoff) = (self.me(), self.backoff(peer, 0));
@@ -212,7 +213,7 @@ impl Sessions {
         Session::new(identity, number, dialler, lanes.min(self.settings.lanes), control)
     }
 
-    /// Keeps a data lane of a session that this node dialled.
+    /// Maintains a data lane of a session that this node dialled, reconnecting as needed.
     async fn keep_lane(self: Arc<Self>, session: Arc<Session>, lane: u8, address: String) {
         let mut backoff = self.backoff(session.peer, u64::from(lane) + 1);
         let about = format!("{} at {address}, lane {lane}", self.peers.name(session.peer));
@@ -241,7 +242,7 @@ impl Sessions {
         }
     }
 
-    /// Carries the control connection's frames until it ends.
+    /// Runs a session's control connection until it ends.
     async fn run_session(self: &Arc<Self>, session: &Arc<Session>, io: Box<dyn Io>) {
         let ends = |reason: &str| self.peers.end(session, reason);
         let mut at_end = AtEnd(ends, "this node ends it".to_owned());
@@ -258,7 +259,7 @@ impl Sessions {
         tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", at_end.1);
     }
 
-    /// Carries a data lane's frames until it ends.
+    /// Runs a data lane's connection until it ends.
     async fn run_lane(&self, peer: StoreId, session: u64, lane: u8, io: Box<dyn Io>) {
         let link = Link::new(Lane::Data(lane), self.bounds(), self.peers.counts(peer));
         if let Err(reason) = self.peers.attach(peer, session, &link) {
@@ -281,7 +282,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes in connections.
+    /// Accepts incoming connections.
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
         let mut backoff = self.backoff(self.me(), 0);
         loop {
@@ -304,7 +305,7 @@ impl Sessions {
                     });
                 }
                 Err(error) => {
-                    // Out of handles, as a rule: others will be given back.
+                    // This usually means that file descriptors have run out. Wait for some to be released.
                     self.log_warning("those who connect", &error.to_string());
                     tokio::time::sleep(backoff.wait()).await;
                 }
@@ -312,7 +313,8 @@ impl Sessions {
         }
     }
 
-    /// Finds out on which thread a connection belongs.
+    /// Reads the greeting of an incoming connection, and continues on the thread that the connection belongs
+    /// to.
     async fn greet(
         self: Arc<Self>,
         mut stream: TcpStream,

@@ -1,9 +1,9 @@
-//! What went to and came from each node.
+//! Traffic statistics for each peer.
 
 use kvorum_sync::StoreId;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counters of one node; they outlive its sessions.
+/// The counters for one peer. They persist across its sessions.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) frames_in: AtomicU64,
@@ -15,7 +15,7 @@ pub(super) struct Counts {
     pub(super) calls: AtomicU64,
     pub(super) calls_lost: AtomicU64,
     pub(super) sessions: AtomicU64,
-    /// How long the last ping took there and back.
+    /// The round-trip time of the last ping.
     pub(super) round_trip_micros: AtomicU64,
 }
 
@@ -23,39 +23,39 @@ pub(super) fn add(to: &AtomicU64, number: usize) {
     to.fetch_add(number as u64, Relaxed);
 }
 
-/// The transport's state at one moment.
+/// A snapshot of the transport's statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransportStats {
-    /// Each node that there is, or was, a session with.
+    /// One entry for each node that has or had a session.
     pub peers: Vec<PeerStats>,
 }
 
-/// What went to and came from a node since this one started.
+/// The traffic with one node since this node started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStats {
     /// The node.
     pub store: StoreId,
     /// Whether all lanes are up.
     pub up: bool,
-    /// Sessions that were begun.
+    /// The number of sessions started.
     pub sessions: u64,
-    /// Frames that came.
+    /// The number of frames received.
     pub frames_in: u64,
-    /// Bytes that came.
+    /// The number of bytes received.
     pub bytes_in: u64,
-    /// Frames that went.
+    /// The number of frames sent.
     pub frames_out: u64,
-    /// Bytes that went.
+    /// The number of bytes sent.
     pub bytes_out: u64,
-    /// Writes that carried them.
+    /// The number of writes in which the frames were sent.
     pub writes: u64,
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     pub queued_bytes: u64,
-    /// Messages that were not taken because too many bytes waited.
+    /// The number of messages rejected because the send queue was full.
     pub refused_full: u64,
-    /// Calls that were sent.
+    /// The number of calls made.
     pub calls: u64,
-    /// Calls that were sent and got no answer.
+    /// The number of calls that were sent but got no reply.
     pub calls_lost: u64,
 }
 

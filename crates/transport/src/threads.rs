@@ -1,7 +1,8 @@
 //! The threads of a transport: one for the control lanes, and one or more for the data lanes.
 //!
-//! A server may serve its clients on the threads of the data lanes. A command that is forwarded, and an item on its way to the followers, then goes to
-//! the lane of the thread that has it, and what comes back arrives on the same thread: no other one is woken for it.
+//! A server may serve its clients on the data lanes' threads. A forwarded command, or an item sent to the
+//! followers, then uses the lane of the current thread and the response arrives on the same thread, so no
+//! other thread has to be woken.
 
 use crate::sessions::Sessions;
 use kvorum_sync::Lane;
@@ -14,43 +15,44 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
-/// How often an allocator may give memory back.
+/// The interval between calls of the hook that lets the allocator release memory.
 const TIDY_EVERY: Duration = Duration::from_millis(200);
 
-/// The same at most while the nodes exchange nothing but signs of life.
+/// The maximum of that interval, reached while the nodes exchange only liveness traffic.
 const TIDY_EVERY_MAX: Duration = Duration::from_millis(800);
 
-/// No more bytes than this in both directions between two times are signs of life.
+/// Traffic of at most this many bytes per interval, in both directions together, counts as liveness traffic.
 const QUIET_BYTES: u64 = 64 << 10;
 
-/// Threads that each of those may use for disk reads that serve clients as well.
+/// The maximum number of blocking threads that each shared thread may use for its clients' disk reads.
 const COLD_READERS_MAX: usize = 16;
 
 thread_local! {
     static OWN_LANE: Cell<Option<u8>> = const { Cell::new(None) };
 }
 
-/// The data lane that this thread carries itself, if it serves clients, too: what it sends there wakes no other thread.
+/// Returns the data lane that the current thread runs, if it is a shared thread. Sending on that lane wakes
+/// no other thread.
 pub fn own_lane() -> Option<Lane> {
     OWN_LANE.get().map(Lane::Data)
 }
 
-/// The runtimes of a transport, before their threads begin.
+/// The runtimes of a transport, before their threads are started.
 pub(super) struct Runtimes {
     control: Runtime,
     data: Vec<Runtime>,
-    /// Whether clients are served on those of the data lanes, too.
+    /// Whether the data lanes' runtimes also serve clients.
     is_shared: bool,
 }
 
-/// The threads, until they are stopped.
+/// The running threads of a transport.
 pub(super) struct Threads {
     stop: watch::Sender<bool>,
     running: Mutex<Vec<JoinHandle<()>>>,
     sessions: Arc<Sessions>,
 }
 
-/// A runtime for one thread.
+/// Creates a single-threaded runtime.
 pub(super) fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_io().enable_time().build()
 }
@@ -61,7 +63,8 @@ fn shared_runtime(number: usize) -> io::Result<Runtime> {
 }
 
 impl Runtimes {
-    /// `shared`: threads that carry the data lanes and serve clients; 0: one thread carries the lanes alone.
+    /// Creates the runtimes. `shared` is the number of threads that run data lanes and also serve clients;
+    /// with 0, one dedicated thread runs all data lanes.
     pub(super) fn new(shared: usize) -> io::Result<Runtimes> {
         let data = match shared {
             0 => vec![runtime()?],
@@ -74,12 +77,12 @@ impl Runtimes {
         self.control.handle()
     }
 
-    /// One for each thread of data lanes.
+    /// Returns a handle for each data lane thread.
     pub(super) fn data(&self) -> Vec<Handle> {
         self.data.iter().map(|runtime| runtime.handle().clone()).collect()
     }
 
-    /// Begins with all that was given to the runtimes.
+    /// Starts the threads, which run the tasks already spawned on the runtimes.
     pub(super) fn start(self, sessions: &Arc<Sessions>) -> io::Result<Threads> {
         let threads = Threads {
             stop: watch::Sender::new(false),
@@ -113,12 +116,13 @@ impl Threads {
         Ok(())
     }
 
-    /// Ends all sessions and threads. A thread of the transport that calls it is not waited for.
+    /// Closes all sessions and joins the threads. If called from one of the transport's threads, does not
+    /// wait for that thread.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
         self.sessions.peers.close();
         let own = std::thread::current().id();
-        // Not under the lock: one of them may be about to stop the others, too.
+        // Join without holding the lock, because one of those threads may be calling `stop` too.
         let running = std::mem::take(&mut *self.running.lock());
         for thread in running.into_iter().filter(|thread| thread.thread().id() != own) {
             let _ = thread.join();

@@ -1,4 +1,4 @@
-//! Mutual TLS: both sides show a certificate that the cluster's authority signed.
+//! Mutual TLS: both sides present a certificate signed by the cluster's CA.
 
 use crate::certificates::FromFiles;
 use crate::connection::Io;
@@ -15,15 +15,16 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// How long a node that is refused may take to read why.
+/// How long a rejected node is given to read the reason.
 const FAREWELL_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Certificates at work.
+/// A loaded TLS configuration.
 #[derive(Clone)]
 pub(super) struct Tls {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
-    /// When the first certificate expires that others need to trust this node, or the last authority that this node trusts; Unix seconds.
+    /// The earliest expiry in this node's certificate chain, or the latest expiry of a trusted CA if that is
+    /// earlier. In Unix seconds.
     ends_unix_seconds: i64,
 }
 
@@ -74,7 +75,8 @@ impl FromFiles for Tls {
 }
 
 impl Tls {
-    /// The side that connected: the certificate must be good for the host of `address`.
+    /// Performs the client side of the TLS handshake. The server's certificate must be valid for the host in
+    /// `address`.
     pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> Result<Box<dyn Io>, String> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -95,7 +97,8 @@ impl Tls {
     }
 }
 
-/// Waits for the other side to read why it is refused: closed at once, with something unread, the connection would be reset, and the reason lost.
+/// Waits for the other side to read why it was rejected. Closing immediately with unread data would reset the
+/// connection and lose the reason.
 async fn send_farewell(mut stream: TcpStream) {
     if stream.shutdown().await.is_ok() {
         let mut rest = [0; 1024];
@@ -107,7 +110,8 @@ pub(super) fn failed(error: &std::io::Error) -> String {
     format!("TLS failed: {error}")
 }
 
-/// Whether it is TLS that failed: in its version 1.3 one side hears only with the first answer that its certificate is refused.
+/// Returns whether an I/O error was caused by TLS. In TLS 1.3, a client learns that its certificate was
+/// rejected only on its first read.
 pub(super) fn is_cause(error: &std::io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<tokio_rustls::rustls::Error>())
 }

@@ -1,4 +1,4 @@
-//! The words of the transport: who speaks, over what, and what may go wrong.
+//! The transport's public types: identities, channels, errors, the handler trait and settings.
 
 use bytes::Bytes;
 use kvorum_sync::{Lane, StoreId};
@@ -8,17 +8,17 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// Largest body of a message between nodes. Both sides of a connection hold each other to it.
+/// The maximum size of a message body between nodes. Both sides of a connection enforce it.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// For whom a message is.
+/// The subsystem that a message is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Channel {
-    /// The members of shards: messages of Sync.
+    /// The Sync protocol between the replicas of a shard.
     Shard,
     /// The control plane.
     Control,
-    /// Commands that another node is asked to carry out.
+    /// Commands forwarded to another node for execution.
     Forward,
     /// Available namespaces.
     Entity,
@@ -41,24 +41,25 @@ impl Channel {
     }
 }
 
-/// What a node says of itself when it meets another.
+/// The identity that a node presents in a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its store, which is its name for ever.
+    /// The store id, which identifies the node permanently.
     pub store: StoreId,
-    /// The name that people gave it.
+    /// The name given by the operator.
     pub name: String,
-    /// The cluster it belongs to; `None` before it belongs to one. Two different ones do not speak with each other.
+    /// The cluster id, or `None` until the node belongs to a cluster. Nodes of different clusters refuse to
+    /// connect.
     pub cluster: Option<u128>,
-    /// Whether its store has never held anything.
+    /// Whether the node's store has never held any data.
     pub empty: bool,
-    /// Version of the cluster map that it knows.
+    /// The version of the node's cluster map.
     pub map_version: u64,
-    /// The start of its store, by a number drawn then; 0 of a node of an earlier release.
+    /// A random number drawn at each start of the store; 0 for a node of an earlier release.
     pub life: u64,
 }
 
-/// Why a message was not taken. Nothing of it has left this node.
+/// The reason why a message was not queued. No part of it has left this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotSent {
     /// There is no connection to that node now.
@@ -67,21 +68,21 @@ pub enum NotSent {
     /// The queue of this lane is full.
     #[error("too much waits to be sent to that node")]
     Full,
-    /// The message is larger than a frame may be.
+    /// The message exceeds the maximum frame size.
     #[error("the message is larger than a frame may be")]
     TooLarge,
 }
 
-/// Why a call has no answer.
+/// The reason why a call returned no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It was surely not delivered: no byte of it has left this node.
+    /// The call was definitely not delivered: no byte of it has left this node.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have arrived, and may have been carried out.
+    /// The call may have arrived, and may have been executed.
     #[error("no answer: {0}")]
     Lost(String),
-    /// It arrived, and the other side answered with this text instead of a result.
+    /// The call arrived, and the other side replied with this error message.
     #[error("refused: {0}")]
     Refused(String),
 }
@@ -92,18 +93,22 @@ impl From<NotSent> for CallError {
     }
 }
 
-/// A result that comes later.
+/// A boxed future returned by a handler.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What becomes of what arrives. Everything is called on the thread of the lane that it came over, and must not keep it for long.
+/// Receives incoming messages, calls and connection events. Methods are called on the thread of the lane
+/// concerned, and must not block it for long.
 pub trait Handler: Send + Sync + 'static {
-    /// A message of another node. Those of one lane come in the order in which they were sent; some may be missing after a break.
+    /// Handles a message from another node. Messages on one lane arrive in the order in which they were sent,
+    /// but some may be missing after a connection breaks.
     fn message(&self, from: StoreId, lane: Lane, channel: Channel, body: Bytes);
 
-    /// A call of another node, and its answer. Runs on the lane's thread; other messages are handled while it waits.
+    /// Handles a call from another node and returns the reply. The future runs on the lane's thread; other
+    /// messages are handled while it is pending.
     fn call(&self, from: StoreId, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>>;
 
-    /// A call of a node that need not be a peer: it has the cluster's secret, if there is one, and belongs to this cluster or to none.
+    /// Handles a call from a node that need not be a peer. The caller knows the cluster secret, if there is
+    /// one, and belongs to this cluster or to none.
     fn non_peer_call(
         &self,
         identity: &Identity,
@@ -111,25 +116,28 @@ pub trait Handler: Send + Sync + 'static {
         body: Bytes,
     ) -> Pending<Result<Bytes, String>>;
 
-    /// All lanes to a node are up, or one of them broke: what was in flight may be lost. Each loss
-    /// is reported, also if the connection is back by now.
+    /// Reports that all lanes to a node are up, or that one of them broke and messages in flight may be lost.
+    /// Every loss is reported, even if the connection has already been restored.
     fn reachable(&self, store: StoreId, up: bool);
 
-    /// A data lane has taken in all that was ready: a good moment to make it durable.
+    /// Called when a data lane has processed all available input, which is a good time to make its writes
+    /// durable.
     fn quiet(&self) {}
 
-    /// Data lanes read on only when this has passed: for a store whose write buffers are full. `None` to go on at once.
+    /// Applies backpressure, for a store whose write buffers are full. Data lanes stop reading until the
+    /// returned future resolves; `None` lets them continue immediately.
     fn pause(&self) -> Option<Pending<()>> {
         None
     }
 }
 
-/// The cluster's secret, which all nodes know. Never printed.
+/// The cluster secret, which all nodes share. It is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// The secret of a file's content: white space around it does not count. `None` if nothing else is there.
+    /// Creates a secret from a file's contents, ignoring surrounding whitespace. Returns `None` if nothing
+    /// else remains.
     pub fn of(content: &[u8]) -> Option<Secret> {
         let secret = content.trim_ascii();
         (!secret.is_empty()).then(|| Secret(secret.to_vec()))
@@ -146,26 +154,29 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Files for mutual TLS, PEM. Certificates must be good for the host in the node's peer address, for server and client authentication.
+/// The PEM files for mutual TLS. Certificates must be valid for the host in the node's peer address, and for
+/// both server and client authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// This node's certificate, with those between it and the authority.
+    /// This node's certificate, followed by any intermediate certificates.
     pub certificate_file: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key_file: PathBuf,
-    /// The authority that signed the certificates of all nodes.
+    /// The CA that signed the certificates of all nodes.
     pub authority_file: PathBuf,
 }
 
 /// Settings of the transport.
 #[derive(Debug, Clone)]
 pub struct TransportSettings {
-    /// Data connections for each pair of nodes; of two numbers the smaller one counts.
+    /// The number of data connections for each pair of nodes. If two nodes differ, the smaller number
+    /// applies.
     pub lanes: u8,
-    /// Threads that carry the data lanes and serve this node's clients, too: see [`Transport::shared_threads`](crate::Transport::shared_threads). 0: one
-    /// thread carries the data lanes alone.
+    /// The number of threads that run the data lanes and also serve this node's clients; see
+    /// [`Transport::shared_threads`](crate::Transport::shared_threads). With 0, one dedicated thread runs all
+    /// data lanes.
     pub shared_threads: usize,
-    /// What may wait to be sent on one lane, in bytes.
+    /// The capacity of each lane's send queue, in bytes.
     pub queue_bytes_max: usize,
     /// The largest body of a frame, in bytes.
     pub frame_bytes_max: usize,
@@ -173,19 +184,21 @@ pub struct TransportSettings {
     pub secret: Option<Secret>,
     /// Mutual TLS.
     pub tls: Option<TlsSettings>,
-    /// How long connecting and the handshake may take, each.
+    /// The timeout for dialling a connection, including its handshake, and for each step of accepting one.
     pub connect_time_max: Duration,
-    /// How often a control connection is tried out.
+    /// How often a control connection is pinged.
     pub ping_every: Duration,
-    /// After how long without a byte on it a control connection counts as dead, and the session with it.
+    /// How long a control connection may be silent before it and its session count as dead.
     pub silence_max: Duration,
-    /// The wait before the second attempt to connect; it doubles up to `backoff_max`, and half of it is by chance.
+    /// The delay before the second connection attempt. It doubles up to `backoff_max`, and half of it is
+    /// random.
     pub backoff_first: Duration,
     /// The longest wait between attempts.
     pub backoff_max: Duration,
-    /// Seed of the chance in waits.
+    /// The seed for the random part of the delays.
     pub seed: u64,
-    /// Called on each thread of the transport several times a second: what an allocator keeps for a thread can often be given back by that thread alone.
+    /// A hook called on each of the transport's threads several times a second, to release allocator caches.
+    /// Often only the owning thread can release its cache.
     pub tidy: Option<fn()>,
 }
 

@@ -31,7 +31,7 @@ fn calls_are_answered_or_refused() {
 fn a_call_is_lost_when_the_connection_breaks_in_the_middle() {
     let nodes = met(&[1, 2]);
     let hanging = call(&nodes[0], &nodes[1], "hang");
-    // Calls of one lane are taken in order: when this one is answered, the other one has arrived.
+    // Calls on one lane arrive in order, so once this one is answered, the other has arrived.
     assert_eq!(run(call(&nodes[0], &nodes[1], "behind it")), Ok("behind it".into()));
     nodes[1].transport.stop();
     assert!(matches!(run(hanging), Err(CallError::Lost(_))));
@@ -59,7 +59,7 @@ fn an_address_without_a_session_can_be_called() {
     assert_eq!(ask("who?"), Ok((identity(2), "n2 to n1: who?".into())));
     assert_eq!(ask("refuse"), Err(CallError::Refused("n2 to n1: refuse".into())));
     let myself = run(other.transport.ask(&other.address, Channel::Control, "who?".into(), HANG));
-    // A copy of a data folder learns so that its store is in use.
+    // This is how a node started on a copied data directory learns that its store is in use.
     assert_eq!(myself, Ok((identity(2), "n2 to n2: who?".into())));
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let asked = one.transport.ask(&closed, Channel::Control, Bytes::new(), HANG);
@@ -69,7 +69,7 @@ fn an_address_without_a_session_can_be_called() {
 #[test]
 fn a_call_to_a_silent_address_was_not_sent() {
     let one = Node::start(1);
-    // It takes the connection, and never answers the greeting.
+    // This listener accepts the connection but never answers the greeting.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let asked = one.transport.ask(&address, Channel::Control, Bytes::new(), Duration::from_millis(20));

@@ -3,7 +3,7 @@ use crate::connect::{accept, dial, read_greeting};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Two sides shake hands: what each of them says of it.
+/// Performs a handshake and returns the result seen by each side.
 fn shake(
     dialler: &SessionRules<'_>,
     acceptor: &SessionRules<'_>,
@@ -74,7 +74,7 @@ fn a_node_is_not_taken_for_another() {
     assert!(refusal(&rules(1), &rules(1)).contains("this node itself"));
 }
 
-/// What a node answers to these bytes before it ends the connection.
+/// Sends `bytes` to a node and returns everything it replies before closing the connection.
 fn answer(node: &Node, bytes: &[u8]) -> Vec<u8> {
     run(async {
         let mut stream = TcpStream::connect(&node.address).await.unwrap();
@@ -91,7 +91,7 @@ fn a_client_of_another_protocol_is_disconnected() {
     let node = Node::start(1);
     assert_eq!(answer(&node, b"*1\r\n$4\r\nPING\r\n\r\n"), b"");
     assert_eq!(answer(&node, b"GET / HTTP/1.1\r\n\r\n"), b"");
-    // The magic, with versions of a later time: the answer says which are spoken here.
+    // A valid magic with future versions: the answer lists the supported versions.
     let later = answer(&node, b"KVRMPEER\x08\0\x09\0\0\0\0\0");
     assert_eq!(later, b"KVRMPEER\x01\0\x01\0\x03\0\0\0");
     let other = Node::start(2);

@@ -1,4 +1,5 @@
-//! Transports of one process that speak with each other over loopback. Waits are for conditions; `HANG` is met only by a test that fails.
+//! Tests with several transports in one process, connected over loopback. They wait for conditions, so only a
+//! failing test reaches the `HANG` timeout.
 
 mod calls;
 mod handshakes;
@@ -27,7 +28,7 @@ enum Event {
 
 struct Recorder {
     events: Sender<Event>,
-    /// Data lanes read on while it is false.
+    /// Data lanes stop reading while this is true.
     paused: watch::Receiver<bool>,
     name: String,
 }
@@ -67,7 +68,7 @@ impl Handler for Recorder {
     }
 }
 
-/// A node that is nothing but a transport.
+/// A node that consists only of a transport.
 struct Node {
     transport: Transport,
     store: StoreId,
@@ -95,7 +96,7 @@ fn settings() -> TransportSettings {
         queue_bytes_max: 1 << 20,
         frame_bytes_max: 1 << 20,
         ping_every: Duration::from_millis(20),
-        // Long, so that a machine with much else to do does not end sessions; tests of the silence say otherwise.
+        // Long enough that sessions survive on a busy machine. Tests of the silence timeout override it.
         silence_max: Duration::from_secs(10),
         connect_time_max: HANG,
         backoff_first: Duration::from_millis(1),
@@ -130,7 +131,7 @@ impl Node {
         self.events.recv_timeout(HANG).expect("an event")
     }
 
-    /// Waits for this event; others are passed over.
+    /// Waits for this event, skipping any others.
     fn sees(&self, wanted: &Event) {
         while self.next() != *wanted {}
     }
@@ -148,7 +149,7 @@ impl Node {
     }
 }
 
-/// Nodes that all know each other, and have met.
+/// Starts nodes and waits until all of them are connected to each other.
 fn met(stores: &[u64]) -> Vec<Node> {
     let nodes: Vec<_> = stores.iter().map(|store| Node::start(*store)).collect();
     let all: Vec<_> = nodes.iter().collect();
@@ -166,7 +167,7 @@ fn run<T>(what: impl Future<Output = T>) -> T {
     runtime().unwrap().block_on(what)
 }
 
-/// The manners of a node that is none.
+/// Returns the handshake parameters for a fake node.
 fn rules(store: u64) -> SessionRules<'static> {
     SessionRules { identity: identity(store), lanes: LANES, secret: None, tls: None }
 }

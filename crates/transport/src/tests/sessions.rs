@@ -46,7 +46,7 @@ fn messages_of_a_lane_keep_their_order() {
 #[test]
 fn a_node_that_comes_back_is_met_again() {
     let mut nodes = met(&[1, 2]);
-    // The one that dials as well as the one that is dialled.
+    // Restart both the dialling and the accepting node.
     for gone in [0, 1] {
         let Node { store, address, transport, .. } = nodes.remove(gone);
         transport.stop();
@@ -69,7 +69,7 @@ fn a_node_that_comes_back_is_met_again() {
 
 #[test]
 fn a_node_that_is_in_no_map_yet_may_connect() {
-    // The higher store waits for the lower one to dial, and then does it itself.
+    // The node with the higher store id waits for the other to dial, and then dials itself.
     for (knowing, other) in [(1, 2), (2, 1)] {
         let soon = TransportSettings { silence_max: Duration::from_millis(50), ..settings() };
         let knowing = Node::with(identity(knowing), soon, "127.0.0.1:0");
@@ -108,7 +108,7 @@ fn nodes_whose_clusters_become_different_ones_part() {
     for (node, other) in [(0, 2), (1, 1)] {
         nodes[node].sees(&Event::Reachable(StoreId(other), false));
     }
-    // And do not meet again.
+    // New connections between them are refused too.
     let asked = nodes[0].transport.ask(&nodes[1].address, Channel::Control, Bytes::new(), HANG);
     assert!(matches!(run(asked), Err(CallError::NotSent(reason)) if reason.contains("belongs to cluster")));
 }

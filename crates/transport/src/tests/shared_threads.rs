@@ -1,6 +1,6 @@
 use super::*;
 
-/// Answers a call with the lane of the thread that it came to.
+/// Replies to a call with the lane of the thread that received it.
 struct OwnLane;
 
 impl Handler for OwnLane {
@@ -25,14 +25,14 @@ fn start(store: u64, shared_threads: usize, lanes: u8) -> (Transport, String) {
     (Transport::start(settings, listener, identity(store), Arc::new(OwnLane)).unwrap(), address)
 }
 
-/// Calls over the lane of each shared thread, on that thread. Answers what came back for each.
+/// Makes a call from each shared thread over that thread's lane, and returns the replies.
 fn call_on_each(from: &Transport, to: u64) -> Vec<String> {
     let call = |thread: &Handle| {
         let from = from.clone();
         let called = thread.spawn(async move {
             let lane = own_lane().unwrap();
             let answer = loop {
-                // The session may have yet to begin.
+                // The session may not be up yet.
                 match from.call(StoreId(to), lane, Channel::Forward, Bytes::new(), HANG).await {
                     Err(CallError::NotSent(_)) => tokio::task::yield_now().await,
                     answer => break answer.unwrap(),

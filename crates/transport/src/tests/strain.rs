@@ -10,14 +10,14 @@ fn a_stalled_data_lane_refuses_and_the_control_lane_passes() {
     let nodes = met(&[1, 2]);
     let (from, to) = (&nodes[0], &nodes[1]);
     to.paused.send_replace(true);
-    // What the system and the other side take in at most is much less than this: in the end the queue is full.
+    // The kernel and the receiver buffer far less than this, so the queue eventually fills up.
     let body: Bytes = vec![1; 64 << 10].into();
     let send = || from.transport.send(to.store, Lane::Data(0), Channel::Shard, body.clone());
     let full = (0..65536).find_map(|_| send().err()).expect("the queue is full at some time");
     assert_eq!(full, NotSent::Full);
     let call = from.transport.call(to.store, Lane::Data(0), Channel::Forward, body.clone(), HANG);
     assert!(matches!(run(call), Err(CallError::NotSent(_))));
-    // Both ways, and calls.
+    // The control lane still works in both directions, and for calls.
     from.send(to, Lane::Control, "passes").unwrap();
     while to.next() != from.message(Lane::Control, "passes") {}
     to.send(from, Lane::Control, "back").unwrap();
@@ -25,7 +25,7 @@ fn a_stalled_data_lane_refuses_and_the_control_lane_passes() {
     let call = from.transport.call(to.store, Lane::Control, Channel::Control, "asked".into(), HANG);
     assert_eq!(run(call), Ok("asked".into()));
     assert!(from.transport.stats().peers[0].queued_bytes <= 1 << 20);
-    // Nothing that was taken is missing afterwards.
+    // The data lane resumes once the receiver reads again.
     to.paused.send_replace(false);
     from.sees_end_of_stall(to);
 }
@@ -40,7 +40,7 @@ impl Node {
     }
 }
 
-/// Shakes hands as store 9, for this purpose.
+/// Performs a handshake as store 9.
 async fn shake(with: &Node, purpose: Purpose) -> Box<dyn Io> {
     dial(&rules(9), &with.address, request(purpose)).await.map(|shaken| shaken.io).expect("a handshake")
 }
@@ -49,7 +49,7 @@ async fn shake(with: &Node, purpose: Purpose) -> Box<dyn Io> {
 async fn drain(io: &mut dyn Io) -> Vec<u8> {
     let mut all = Vec::new();
     let read = tokio::time::timeout(HANG, io.read_to_end(&mut all)).await.expect("the connection ends");
-    // It may be reset, where something had not been read yet.
+    // The connection may be reset if the other side closed it with unread data.
     let _ = read;
     all
 }
@@ -106,7 +106,7 @@ fn a_half_dead_session_is_noticed() {
     let said = run(async {
         let mut control = shake(&node, Purpose::Control).await;
         let mut lanes = [shake(&node, Purpose::Data(0)).await, shake(&node, Purpose::Data(1)).await];
-        // It never answers a ping. All of its connections end.
+        // This side never answers a ping, so the node closes all of its connections.
         let said = drain(&mut *control).await;
         for lane in &mut lanes {
             drain(&mut **lane).await;

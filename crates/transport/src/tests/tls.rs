@@ -7,12 +7,12 @@ use rcgen::{
 use std::path::Path;
 use tempfile::TempDir;
 
-/// An authority and a certificate that it signed for 127.0.0.1.
+/// Creates a CA, and a certificate for 127.0.0.1 signed by it.
 fn certificates(dir: &Path) -> TlsSettings {
     certificates_until(dir, 4096)
 }
 
-/// The same; the certificate ends with that year.
+/// Like `certificates`, but the certificate expires at the end of `year`.
 fn certificates_until(dir: &Path, year: i32) -> TlsSettings {
     let mut authority = CertificateParams::new(Vec::new()).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -65,7 +65,7 @@ fn nodes_with_certificates_of_one_authority_meet() {
 fn others_stay_outside() {
     let (dir, other_dir) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (tls, other) = (certificates(dir.path()), certificates(other_dir.path()));
-    // Trusts the others' authority, but shows a certificate that they do not trust.
+    // This node trusts the cluster's CA, but presents a certificate that the cluster does not trust.
     let half = TlsSettings { authority_file: tls.authority_file.clone(), ..other.clone() };
     let (inside, plain) = (node(1, Some(&tls)), node(2, None));
     for (from, reason) in [
@@ -81,7 +81,8 @@ fn others_stay_outside() {
     assert!(matches!(&refused, Err(CallError::NotSent(text)) if text.contains("wants TLS")), "{refused:?}");
 }
 
-/// They were read once, at the start: when they expired, nodes that lost a connection never met again.
+/// Regression test: certificates were read only at startup, so after they expired, nodes that lost a
+/// connection could never reconnect.
 #[test]
 fn renewed_certificates_are_used_and_broken_ones_are_not() {
     const END_OF_2500: i64 = 16_756_675_200;
@@ -101,7 +102,7 @@ fn renewed_certificates_are_used_and_broken_ones_are_not() {
     std::fs::write(&tls.certificate_file, "nothing").unwrap();
     waits(&|status| status.refused.is_some_and(|why| why.contains("node.pem")));
     assert!(ask(&one, &two).is_ok(), "those before are in use");
-    // Of another authority: a node with the old files would be refused.
+    // The new files use a different CA, so a node with the old files would be refused.
     certificates_until(dir.path(), 2500);
     waits(&|status| status.refused.is_none() && status.ends_unix_seconds == END_OF_2500);
     assert!(ask(&one, &two).is_ok());
