@@ -7,12 +7,12 @@ use std::sync::Arc;
 /// Estimated overhead of a script in bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Scripts by digest, up to a total size. Beyond it, the least recently used ones are dropped.
+/// A cache of scripts by digest, limited in total size. The least recently used scripts are evicted first.
 #[derive(Debug)]
 pub struct Scripts(Recent<Arc<Script>>);
 
 impl Scripts {
-    /// An empty cache.
+    /// Creates an empty cache.
     pub fn new(bytes_max: usize) -> Scripts {
         Scripts(Recent::new(bytes_max, bytes_max / OVERHEAD_BYTES))
     }
@@ -23,7 +23,7 @@ impl Scripts {
         self.0.insert(script.digest(), script, bytes);
     }
 
-    /// The script with this digest; counts as a use.
+    /// Returns the script with this digest, and marks it as recently used.
     pub fn get(&mut self, digest: &Digest) -> Option<Arc<Script>> {
         self.0.get(digest)
     }
@@ -38,17 +38,17 @@ impl Scripts {
         self.0.clear();
     }
 
-    /// Number of scripts.
+    /// Returns the number of cached scripts.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes of all scripts.
+    /// Returns the total size of the cached scripts, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.bytes()
     }

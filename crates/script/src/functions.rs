@@ -1,4 +1,4 @@
-//! Libraries of functions, for `FUNCTION LOAD` and `FCALL`.
+//! Parsing and loading of function libraries, for `FUNCTION LOAD` and `FCALL`.
 
 use crate::library::Library;
 use crate::library::redis::raised;
@@ -13,22 +13,23 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Table, Value};
 use std::rc::Rc;
 
-/// Limit for the instructions with which a library registers its functions.
+/// The maximum number of instructions that a library may execute while it registers its functions.
 const LOAD_INSTRUCTIONS_MAX: u64 = 10_000_000;
 
-/// The most functions that one library may register.
+/// The maximum number of functions that one library may register.
 const FUNCTIONS_MAX: usize = 10_000;
 
 const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one \
                         character long";
 
-/// The text of a library, with the name from its first line: `#!lua name=mylib`.
+/// The source code of a library, and the name from its first line: `#!lua name=mylib`.
 #[derive(Debug, Clone)]
 pub struct FunctionLibrary {
     text: Bytes,
     digest: Digest,
     name: String,
-    /// Where the Lua text begins: at the end of the first line, so that line numbers stay as they are.
+    /// The offset of the Lua code. It points at the newline that ends the first line, so that line numbers
+    /// are preserved.
     lua_at: usize,
 }
 
@@ -68,23 +69,23 @@ impl FunctionLibrary {
         Ok(FunctionLibrary { digest: Digest::of(&text), text, name, lua_at })
     }
 
-    /// The whole text.
+    /// Returns the full source code.
     pub fn text(&self) -> &Bytes {
         &self.text
     }
 
-    /// The name.
+    /// Returns the library's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The digest of the whole text.
+    /// Returns the digest of the full source code.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 }
 
-/// Runs the text of a library, which registers its functions.
+/// Runs a library's code and returns the functions that it registers.
 pub(crate) fn load(sandbox: &Sandbox, library: &FunctionLibrary) -> Result<Vec<Registered>, ErrorReply> {
     let fail = |text: String| ErrorReply::new(format!("ERR Error registering functions: {text}"));
     let (globals, open): (Table, Function) =
@@ -123,7 +124,7 @@ pub(crate) fn load(sandbox: &Sandbox, library: &FunctionLibrary) -> Result<Vec<R
     Ok(registered)
 }
 
-/// An error value as text.
+/// Formats an error value as text.
 fn describe(value: &Value) -> String {
     let text = match value {
         Value::Table(table) => table.raw_get::<Value>("err").ok(),
@@ -136,7 +137,7 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// The table `redis` that a library sees while it loads.
+/// Fills the `redis` table that a library sees while it is loading.
 pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
     redis.for_each(|name: String, value: Value| {
         let is_constant = name.starts_with("LOG_") || name.starts_with("REDIS_") || name == "log";

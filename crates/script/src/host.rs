@@ -1,19 +1,21 @@
-//! The environment of a script: it executes commands and decides when the script must end.
+//! The interface to a script's host, which executes its commands and decides when it must end.
 
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
 use scoped_tls_hkt::scoped_thread_local;
 
 scoped_thread_local!(
-    /// The host of the script that this thread runs. Lua's functions outlive it: making them anew for each run would slow short scripts down.
+    /// The host of the script running on this thread. It is a thread-local because the Lua functions outlive
+    /// any one host, and recreating them for each run would slow down short scripts.
     static mut HOST: for<'h> &'h mut dyn Host
 );
 
-/// Runs a script whose functions reach this host.
+/// Calls `run` with `host` installed as the current thread's host.
 pub(crate) fn lend<T>(host: &mut dyn Host, run: impl FnOnce() -> T) -> T {
     HOST.set(host, run)
 }
 
-/// Asks the host of the running script; `None` while a library loads, which has none.
+/// Calls `ask` with the host of the running script. Returns `None` while a library is loading, since it has
+/// no host.
 pub(crate) fn with_host<T>(ask: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
     HOST.is_set().then(|| HOST.with(|host| ask(host)))
 }
@@ -28,11 +30,11 @@ pub trait Host {
     /// `pcall`.
     fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop>;
 
-    /// Called every few thousand instructions: whether the script must end, and how.
-    /// [`Ended::OverBudget`] if it takes too long for this thread, [`Ended::Interrupted`] if it
-    /// takes too long altogether or was killed by `SCRIPT KILL`.
+    /// Called every few thousand instructions. Returns the reason if the script must end:
+    /// [`Ended::OverBudget`] if it has run too long for this thread, or [`Ended::Interrupted`] if it has run
+    /// too long altogether or was killed by `SCRIPT KILL`.
     ///
-    /// Implementations must check the time on each call: a single instruction that joins long
+    /// Implementations must check the time on each call, because a single instruction that concatenates long
     /// strings can take a millisecond.
     fn interrupted(&self) -> Option<Ended> {
         None
@@ -57,7 +59,7 @@ pub enum LogLevel {
     Warning,
 }
 
-/// One execution of a script.
+/// The parameters of one execution of a script.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
     /// `KEYS`.
@@ -69,11 +71,11 @@ pub struct Call<'a> {
     pub read_only: bool,
     /// The seed of `math.random`. A repeated execution must get the same one.
     pub seed: u64,
-    /// Instructions after which the script ends with [`Ended::OverBudget`].
+    /// The number of instructions after which the script ends with [`Ended::OverBudget`].
     pub instructions_max: u64,
 }
 
-/// Why a script has no reply. None of its effects may be kept.
+/// The reason why a script ended without a reply. All of its effects must be discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// Data must be read from the disk first; then run the script again from the start.

@@ -17,18 +17,20 @@ use std::rc::Rc;
 /// Estimated overhead of a key or argument in bytes.
 const ARGUMENT_BYTES: usize = 64;
 
-/// The most scripts, and the most libraries, that are kept in compiled form.
+/// The maximum number of scripts, and separately of libraries, that are cached in compiled form.
 const COMPILED_MAX: usize = 4096;
 
-/// Bytes that a library counts in its cache for each of its functions, beside the name and description.
+/// The cache size charged for each function of a library, in addition to its name and description.
 const FUNCTION_BYTES: usize = 32;
 
 /// Limits for all scripts of an interpreter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of a Lua state, with the libraries and the compiled scripts; also those of a reply.
+    /// The maximum memory of a Lua state in bytes, including libraries and compiled scripts. Also the maximum
+    /// size of a reply.
     pub memory_bytes_max: usize,
-    /// Bytes of text of which the compiled form is kept: of scripts, and twice as many of libraries of functions.
+    /// The maximum total source size of the scripts cached in compiled form. Function libraries have a
+    /// separate limit of twice this size.
     pub compiled_bytes_max: usize,
 }
 
@@ -47,10 +49,10 @@ struct Job<'a> {
     is_library: bool,
 }
 
-/// A Lua interpreter, for one thread. It needs 1 MiB of that thread's stack.
+/// A Lua interpreter for one thread. It needs 1 MiB of that thread's stack.
 ///
-/// A Lua state serves many scripts. One that can't be emptied of what a script has left behind is replaced before the next script.
-/// So is one that has become unusable.
+/// One Lua state serves many scripts. It is replaced before the next script if it has become unusable, or if
+/// the data that a script left behind cannot be cleared.
 pub struct Interpreter {
     limits: Limits,
     sandbox: Option<Rc<Sandbox>>,
@@ -61,7 +63,7 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// An interpreter. Its Lua state is made for the first script.
+    /// Creates an interpreter. Its Lua state is created when the first script needs it.
     pub fn new(limits: Limits) -> Interpreter {
         let compiled = Recent::new(limits.compiled_bytes_max, COMPILED_MAX);
         let libraries = Recent::new(2 * limits.compiled_bytes_max, COMPILED_MAX);
@@ -73,7 +75,8 @@ impl Interpreter {
         self.prepare(script).map(|_| ())
     }
 
-    /// Runs a script. An error of the script is a reply: what it has written before is kept, as in Redis.
+    /// Runs a script. A script error is returned as an error reply, and the script's earlier writes are kept,
+    /// as in Redis.
     pub fn run(&mut self, script: &Script, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
         let function = match self.prepare(script) {
             Ok(function) => function,
@@ -90,8 +93,8 @@ impl Interpreter {
         Ok(self.prepare_library(library)?.iter().map(|known| known.info.clone()).collect())
     }
 
-    /// Calls a function of a library, as [`run`](Interpreter::run) does a script. The values of the library's local variables are lost now and
-    /// then, and other threads do not see them.
+    /// Calls a function of a library, like [`run`](Interpreter::run) does for a script. The library's local
+    /// variables may be reset between calls, and are not shared with other threads.
     pub fn call_function(
         &mut self,
         library: &FunctionLibrary,
@@ -177,7 +180,7 @@ impl Interpreter {
         Ok(functions)
     }
 
-    /// A Lua state with enough free memory for a script.
+    /// Returns a Lua state with enough free memory for a script, creating it if necessary.
     fn state(&mut self) -> Result<Rc<Sandbox>, ErrorReply> {
         self.make_room();
         if let Some(sandbox) = &self.sandbox {
@@ -206,14 +209,15 @@ impl Interpreter {
         Ok(function)
     }
 
-    /// Takes back what former scripts have left behind; replaces the state if that leaves more than half of its memory in use.
+    /// Cleans up after earlier scripts, and discards the state if more than half of its memory is still in
+    /// use.
     fn make_room(&mut self) {
         let Some(sandbox) = &self.sandbox else { return };
         let is_full = || sandbox.lua.used_memory() > self.limits.memory_bytes_max / 2;
         let mut is_spoilt = sandbox.tidy().is_err();
         if is_full() {
             sandbox.lua.expire_registry_values();
-            // The first round may have begun before the last script ended.
+            // Collect twice, because the first cycle may have begun before the last script ended.
             is_spoilt |= sandbox.lua.gc_collect().is_err() || sandbox.lua.gc_collect().is_err();
         }
         if is_spoilt || is_full() {
@@ -221,7 +225,8 @@ impl Interpreter {
         }
     }
 
-    /// Called after an error, so that a fault of the state fails one script and not all later ones.
+    /// Discards the state if it has become unusable. Called after an error, so that a broken state fails one
+    /// script and not all later ones.
     fn discard_if_broken(&mut self) {
         if self.sandbox.as_ref().is_some_and(|sandbox| !sandbox.is_usable()) {
             self.discard();
@@ -235,7 +240,7 @@ impl Interpreter {
     }
 }
 
-/// The table of a script's keys or arguments.
+/// Builds the table of a script's keys or arguments.
 fn list(lua: &Lua, words: &[&[u8]]) -> mlua::Result<Value> {
     let table = lua.create_table_with_capacity(words.len(), 0)?;
     for (place, word) in words.iter().enumerate() {
@@ -248,7 +253,7 @@ fn no_memory() -> ErrorReply {
     ErrorReply::new("ERR not enough memory: the script is over the limit of its interpreter")
 }
 
-/// The error reply for an error value of a script, with its position.
+/// Builds the error reply for a value raised by a script, including the position of the error.
 fn failure(sandbox: &Sandbox, name: &str, raised: Value) -> mlua::Result<ErrorReply> {
     let raised = thrown(&sandbox.lua, &sandbox.meter, raised)?;
     let text = match &raised {

@@ -8,7 +8,7 @@ use mlua::{Lua, Value};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// Instructions after which Lua calls the hook that counts them.
+/// The number of instructions between calls of the hook that counts them.
 pub(crate) const HOOK_INSTRUCTIONS: u32 = 1_000;
 
 /// Steps between two calls of [`Host::interrupted`](crate::Host::interrupted).
@@ -17,8 +17,8 @@ const ASK_STEPS: u64 = 2_000;
 /// Bytes that the garbage collector visits at the cost of about one instruction.
 pub(crate) const COLLECTED_BYTES_PER_STEP: u64 = 32;
 
-/// How far the stack of the thread may have grown when a script calls back into Lua. Lua itself nests 200 calls at most, but counts anew in
-/// each coroutine.
+/// The maximum growth of the thread's stack at which a script may still call back into Lua. Lua limits itself
+/// to 200 nested calls, but restarts that count in each coroutine.
 const STACK_BYTES_MAX: usize = 256 * 1024;
 
 /// The state of the running script, shared by all functions that scripts can call.
@@ -33,9 +33,10 @@ pub(crate) struct Meter {
     collected: Cell<usize>,
     /// The position of the thread's stack when the script began.
     stack_start: Cell<usize>,
-    /// Limit for a string that is built outside Lua's own memory.
+    /// The size limit for a string that is built outside Lua's own memory.
     pub(crate) bytes_max: usize,
-    /// An error value, kept here while the error passes through Rust, which can't carry Lua values.
+    /// A Lua error value, stored here while the error propagates through Rust code, whose errors cannot carry
+    /// Lua values.
     pub(crate) carried: RefCell<Option<Value>>,
     /// The protocol version of replies to the script, as `redis.setresp` sets it.
     pub(crate) protocol: Cell<u8>,
@@ -69,7 +70,7 @@ impl Meter {
         }
     }
 
-    /// Starts a script with a limit for its instructions.
+    /// Resets the meter for a new script with the given instruction limit.
     pub(crate) fn start(&self, instructions_max: u64, seed: u64, is_read_only: bool) {
         self.used.set(0);
         self.max.set(instructions_max);
@@ -92,7 +93,7 @@ impl Meter {
         self.ended.replace(None)
     }
 
-    /// Stores why the script ends. The first reason counts.
+    /// Records why the script must end, and returns the error that unwinds it. The first reason wins.
     pub(crate) fn end(&self, why: Ended) -> mlua::Error {
         self.ended.borrow_mut().get_or_insert(why);
         Raised::Ended.into()
@@ -120,10 +121,11 @@ impl Meter {
         Ok(())
     }
 
-    /// Does something whose Lua values take about so many bytes, if there is room for them.
+    /// Runs `run`, which allocates about `bytes` of Lua memory, or fails if that would exceed the limit.
     ///
-    /// While a state has a limit, each step of a Rust function is guarded against its end, which costs more than the step. Where the bytes are
-    /// known, one look is enough.
+    /// While a state has a memory limit, every Lua operation from Rust is guarded against allocation failure,
+    /// which costs more than the operation itself. When the size is known, one check up front is enough, so
+    /// the limit is lifted for the duration.
     pub(crate) fn measured<T>(
         &self,
         lua: &Lua,
@@ -161,14 +163,14 @@ impl Meter {
     }
 }
 
-/// The approximate end of the thread's stack.
+/// Returns the approximate current position of the thread's stack.
 #[inline(never)]
 fn here() -> usize {
     let local = 0u8;
     std::ptr::from_ref(std::hint::black_box(&local)).addr()
 }
 
-/// Bytes that are built for a script outside Lua's memory, with the same limit.
+/// A buffer for a script's data outside Lua's memory, subject to the same size limit.
 pub(crate) struct Output {
     pub(crate) bytes: Vec<u8>,
     bytes_max: usize,

@@ -1,11 +1,11 @@
-//! Numbers as C and Redis write and read them.
+//! Number formatting, parsing and conversion that match C and Redis.
 
 use std::fmt::Write as _;
 
-/// Significant digits of Lua's own number texts.
+/// The number of significant digits with which Lua formats numbers.
 pub(crate) const LUA_DIGITS: usize = 14;
 
-/// As `%.{digits}g` of C writes it.
+/// Formats a number like C's `%.{digits}g`.
 pub(crate) fn general(number: f64, digits: usize) -> String {
     if let Some(text) = unusual(number) {
         return text.to_owned();
@@ -38,12 +38,13 @@ fn without_zeros(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
-/// The shortest text that reads back as the same number, as Redis 7.2 gives numbers to commands: whole ones without an exponent.
+/// Formats a number as Redis 7.2 does for command arguments: the shortest text that round-trips, with no
+/// exponent for integers.
 pub(crate) fn shortest(number: f64) -> String {
     if let Some(text) = unusual(number) {
         return text.to_owned();
     }
-    /// Half of the integers' range: beyond it, Redis writes whole numbers as it writes fractions.
+    /// Half of the range of `i64`. Beyond it, Redis formats integers like other floating-point numbers.
     const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
     if number.fract() == 0.0 && number.abs() <= WHOLE_MAX {
         return (number as i64).to_string();
@@ -58,7 +59,7 @@ pub(crate) fn shortest(number: f64) -> String {
     format!("{mantissa}e{sign}{}", exponent.abs())
 }
 
-/// A double as C casts it to a 64-bit integer on common processors: what does not fit becomes the smallest.
+/// Casts a double to `i64` as C does on common processors: values that do not fit become `i64::MIN`.
 pub(crate) fn to_integer(number: f64) -> i64 {
     const BEYOND: f64 = 9_223_372_036_854_775_808.0;
     if number.is_nan() || !(-BEYOND..BEYOND).contains(&number) {
@@ -67,7 +68,7 @@ pub(crate) fn to_integer(number: f64) -> i64 {
     number as i64
 }
 
-/// A double as C casts it to an unsigned 64-bit integer on common processors.
+/// Casts a double to `u64` as C does on common processors.
 pub(crate) fn to_unsigned(number: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     if number >= HALF {
@@ -77,7 +78,8 @@ pub(crate) fn to_unsigned(number: f64) -> u64 {
     }
 }
 
-/// The number at the start of a text, as C's `strtod` reads it, and its length; `None` if there is none.
+/// Parses the number at the start of `text` like C's `strtod`. Returns the number and its length, or `None`
+/// if there is none.
 pub(crate) fn leading(text: &[u8]) -> Option<(f64, usize)> {
     let (negative, signed) = match text.first()? {
         b'-' => (true, 1),
@@ -126,7 +128,7 @@ fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
     Some((number, end))
 }
 
-/// The digits behind `0x`, with a fraction and a binary exponent if there are any.
+/// Parses the digits after `0x`, with an optional fraction and binary exponent.
 fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let (mut number, mut scale, mut at, mut any) = (0.0, 0, 0, false);
     let mut fraction = false;

@@ -1,30 +1,30 @@
-//! Lua's patterns, matched with a count of the steps.
+//! A matcher for Lua patterns that counts its steps.
 //!
-//! A pattern such as `.-.-.-x` takes a number of steps that grows with a power of the text's length, during which Lua's own matcher does not
-//! look at any limit. This one charges its steps to the script.
+//! A pattern such as `.-.-.-x` takes time polynomial in the length of the text, and Lua's own matcher checks
+//! no limit while it runs. This matcher charges its steps to the script.
 
 use crate::meter::Meter;
 use crate::raise::Raised;
 
-/// As in Lua.
+/// The maximum number of captures, the same as in Lua.
 const CAPTURES_MAX: usize = 32;
 
-/// Items of a pattern that may wait for the rest of it.
+/// The maximum recursion depth of the matcher.
 const DEPTH_MAX: usize = 1_000;
 
-/// Steps between two charges.
+/// The number of steps between charges to the meter.
 const CHARGED_STEPS: u32 = 1_000;
 
 const ESCAPE: u8 = b'%';
 
-/// What a pair of parentheses has caught.
+/// A capture in a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capture {
-    /// Its end has not come yet.
+    /// A capture whose closing parenthesis has not been reached yet.
     Open(usize),
-    /// `()`: a place in the text.
+    /// A position capture, `()`.
     Place(usize),
-    /// A part of the text.
+    /// A substring, given by its start and end.
     Part(usize, usize),
 }
 
@@ -49,14 +49,15 @@ impl<'a> Matcher<'a> {
         Matcher { text, pattern, captures: Vec::new(), depth: 0, steps: 0, meter }
     }
 
-    /// The end of the match that begins at `start`, if there is one.
+    /// Returns the end of the match that begins at `start`, if there is one.
     pub(crate) fn at(&mut self, start: usize) -> Found {
         self.captures.clear();
         self.depth = 0;
         self.matches(start, 0)
     }
 
-    /// What capture `index` (from 0) of the last match holds; without captures, the first is the whole match.
+    /// Returns capture `index` (0-based) of the last match. If the pattern has no captures, index 0 is the
+    /// whole match.
     pub(crate) fn capture(&self, index: usize, start: usize, end: usize) -> mlua::Result<Capture> {
         match self.captures.get(index) {
             Some(Capture::Open(_)) => malformed("unfinished capture"),
@@ -71,7 +72,7 @@ impl<'a> Matcher<'a> {
         self.captures.len()
     }
 
-    /// A byte of the pattern; 0 behind its end, where a zero byte ends it, too.
+    /// Returns the pattern byte at `at`, or 0 past the end. A NUL byte in the pattern also ends it.
     fn item(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }
@@ -172,7 +173,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// `%bxy`: from an `x` to the `y` that balances it.
+    /// Matches `%bxy`: from an `x` to the `y` that balances it.
     fn balanced(&mut self, at: usize, item: usize) -> Found {
         let (open, close) = (self.item(item), self.item(item + 1));
         if open == 0 || close == 0 {
@@ -196,7 +197,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`: the end of the item if the set begins to fit here.
+    /// Matches `%f[set]`. Returns the end of the pattern item if the current byte is in the set and the
+    /// previous one is not.
     fn frontier(&mut self, at: usize, item: usize) -> Found {
         if self.item(item) != b'[' {
             return malformed("missing '[' after '%f' in pattern");
@@ -208,12 +210,12 @@ impl<'a> Matcher<'a> {
         Ok(begins.then_some(end))
     }
 
-    /// `%1`: what a capture has caught, once more.
+    /// Matches a back-reference such as `%1`.
     fn repeated(&mut self, at: usize, digit: u8) -> Found {
         let capture = digit.checked_sub(b'1').and_then(|level| self.captures.get(usize::from(level)));
         let caught = match capture {
             Some(Capture::Part(start, end)) => self.text.get(*start..*end),
-            // Lua takes the length of such a capture for a huge number, which never fits.
+            // Lua treats the length of a position capture as a huge number, so it never matches.
             Some(Capture::Place(_)) => return Ok(None),
             _ => return malformed("invalid capture index"),
         };
@@ -222,7 +224,7 @@ impl<'a> Matcher<'a> {
         Ok(fits.then_some(at + caught.len()))
     }
 
-    /// As many repetitions as possible, then fewer.
+    /// Matches a greedy repetition: as many times as possible, then backtracking.
     fn most(&mut self, at: usize, item: usize, end: usize) -> Found {
         let mut count = 0;
         while self.fits(at + count, item, end) {
@@ -240,7 +242,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As few repetitions as possible, then more.
+    /// Matches a lazy repetition: as few times as possible, then extending.
     fn least(&mut self, mut at: usize, item: usize, end: usize) -> Found {
         loop {
             if let Some(found) = self.matches(at, end + 1)? {
@@ -253,7 +255,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Where a single character's description ends.
+    /// Returns the end of the single-character class that starts at `item`.
     fn class_end(&self, item: usize) -> mlua::Result<usize> {
         match self.item(item) {
             ESCAPE if self.item(item + 1) == 0 => malformed("malformed pattern (ends with '%')"),
@@ -275,7 +277,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the byte of the text fits the description from `item` to `end`.
+    /// Returns whether the text byte at `at` matches the character class from `item` to `end`.
     fn fits(&self, at: usize, item: usize, end: usize) -> bool {
         let Some(byte) = self.text.get(at).copied() else { return false };
         match self.item(item) {
@@ -286,7 +288,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the set fits whose brackets are at `item` and `last`.
+    /// Returns whether `byte` matches the set whose brackets are at `item` and `last`.
     fn in_set(&self, byte: u8, item: usize, last: usize) -> bool {
         let inverted = self.item(item + 1) == b'^';
         let mut at = item + 1 + usize::from(inverted);
@@ -312,7 +314,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Whether a byte belongs to `%a`, `%d`, …; in capitals: whether it does not.
+/// Returns whether `byte` belongs to a class such as `%a` or `%d`. An upper-case letter negates the class.
 fn in_class(byte: u8, class: u8) -> bool {
     let fits = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

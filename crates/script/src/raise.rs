@@ -1,24 +1,24 @@
-//! Errors between Rust and Lua.
+//! Error propagation between Rust and Lua.
 //!
-//! A Rust function can't raise a Lua value, only an [`mlua::Error`], which Lua sees as an opaque object. Wherever a script could catch one,
-//! [`thrown`] turns it back into the value that Redis would have raised.
+//! A Rust function cannot raise a Lua value, only an [`mlua::Error`], which Lua sees as an opaque object.
+//! Wherever a script could catch one, [`thrown`] turns it back into the value that Redis would have raised.
 
 use crate::meter::Meter;
 use mlua::debug::Debug;
 use mlua::{Error, Lua, MultiValue, Value};
 use std::fmt;
 
-/// The chunk name of the sandbox's own Lua code, whose frames errors never name.
+/// The chunk name of the sandbox's own Lua code. Error positions never refer to its frames.
 pub(crate) const SANDBOX_CHUNK: &str = "=sandbox";
 
-/// What a function of ours raises.
+/// An error raised by a function implemented in Rust.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Raised {
-    /// A string, as `error("…")` does.
+    /// A string, as raised by `error("…")`.
     Text(Vec<u8>),
-    /// A table with the field `err`, as `redis.call` does.
+    /// A table with the field `err`, as raised by `redis.call`.
     Reply(String),
-    /// A Lua value that waits in [`Meter::carried`].
+    /// A Lua value that is stored in [`Meter::carried`].
     Carried,
     /// The script has ended: see [`Meter::check`].
     Ended,
@@ -49,14 +49,15 @@ impl From<Raised> for Error {
     }
 }
 
-/// What Lua says when it gets no more memory.
+/// Lua's message for a failed allocation.
 pub(crate) const OUT_OF_MEMORY: &str = "not enough memory";
 
 pub(crate) fn out_of_memory() -> Error {
     Error::MemoryError(OUT_OF_MEMORY.to_owned())
 }
 
-/// The value that Redis would have raised, for a script that catches an error. An error if the script was ended: it must not catch that.
+/// Converts a caught error to the value that Redis would have raised. Fails if the script has been ended,
+/// which it must not be able to catch.
 pub(crate) fn thrown(lua: &Lua, meter: &Meter, caught: Value) -> mlua::Result<Value> {
     meter.check()?;
     let error = match caught {
@@ -77,7 +78,7 @@ pub(crate) fn thrown(lua: &Lua, meter: &Meter, caught: Value) -> mlua::Result<Va
     Ok(Value::String(lua.create_string(text)?))
 }
 
-/// What a function of ours raised, or the text of another error.
+/// Extracts the `Raised` value from an error, or returns the message of any other error.
 fn original(error: &Error) -> Result<&Raised, String> {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => original(cause),
@@ -89,7 +90,7 @@ fn original(error: &Error) -> Result<&Raised, String> {
     }
 }
 
-/// Whether Lua or a function of ours got no more memory.
+/// Returns whether an error is a failed allocation in Lua or in a Rust function.
 pub(crate) fn is_out_of_memory(error: &Error) -> bool {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => is_out_of_memory(cause),
@@ -100,10 +101,10 @@ pub(crate) fn is_out_of_memory(error: &Error) -> bool {
 
 /// A frame of Lua's call stack.
 pub(crate) struct Frame {
-    /// As in `@user_script`.
+    /// The chunk name, such as `@user_script`.
     pub(crate) source: String,
     shown: String,
-    /// `None` in functions that are not Lua's.
+    /// The current line, or `None` if the function is not written in Lua.
     pub(crate) line: Option<usize>,
 }
 
@@ -116,23 +117,24 @@ fn frame(debug: &Debug<'_>) -> Frame {
     }
 }
 
-/// Frames that are searched for one of the script.
+/// The maximum number of stack frames searched for one that belongs to the script.
 const FRAMES_MAX: usize = 64;
 
-/// The frame that called the running function, frames of the sandbox left out.
+/// Returns the frame that called the running function, skipping the sandbox's frames.
 fn caller(lua: &Lua) -> Option<Frame> {
     (1..FRAMES_MAX)
         .map_while(|level| lua.inspect_stack(level, frame))
         .find(|found| found.source != SANDBOX_CHUNK)
 }
 
-/// The innermost frame of Lua code of the script.
+/// Returns the innermost frame that runs the script's Lua code.
 pub(crate) fn script_frame(lua: &Lua) -> Option<Frame> {
     let frames = (1..FRAMES_MAX).map_while(|level| lua.inspect_stack(level, frame));
     frames.into_iter().find(|found| found.line.is_some() && found.source != SANDBOX_CHUNK)
 }
 
-/// The position that Lua puts before messages: `user_script:1: `; empty if the caller is no Lua code.
+/// Returns the position prefix that Lua adds to messages, such as `user_script:1: `. It is empty if the
+/// caller is not Lua code.
 pub(crate) fn position(lua: &Lua) -> String {
     match caller(lua) {
         Some(Frame { shown, line: Some(line), .. }) => format!("{shown}:{line}: "),
@@ -140,19 +142,20 @@ pub(crate) fn position(lua: &Lua) -> String {
     }
 }
 
-/// An error with the caller's position before it.
+/// Creates an error whose message is prefixed with the caller's position.
 pub(crate) fn error_at(lua: &Lua, text: impl AsRef<str>) -> Error {
     Raised::text(format!("{}{}", position(lua), text.as_ref())).into()
 }
 
-/// The arguments of a function of ours, read as Lua's own functions read theirs.
+/// The arguments of a function implemented in Rust, read by the same rules as those of Lua's built-in
+/// functions.
 pub(crate) struct Arguments<'l> {
     pub(crate) lua: &'l Lua,
     pub(crate) values: MultiValue,
 }
 
 impl Arguments<'_> {
-    /// The argument at `place`, counted from 1; `None` if there is none.
+    /// Returns the argument at the 1-based position `place`, if there is one.
     pub(crate) fn get(&self, place: usize) -> Option<&Value> {
         self.values.get(place.checked_sub(1)?)
     }
@@ -161,12 +164,12 @@ impl Arguments<'_> {
         self.values.len()
     }
 
-    /// Whether there is no argument at `place`, or nil.
+    /// Returns whether the argument at `place` is absent or nil.
     pub(crate) fn lacks(&self, place: usize) -> bool {
         self.get(place).is_none_or(Value::is_nil)
     }
 
-    /// A string, or a number as text.
+    /// Reads a string argument, converting a number to text.
     pub(crate) fn string(&self, place: usize) -> mlua::Result<mlua::LuaString> {
         match self.get(place) {
             Some(Value::String(text)) => Ok(text.clone()),
@@ -180,7 +183,7 @@ impl Arguments<'_> {
         }
     }
 
-    /// A number, or a string that reads as one.
+    /// Reads a number argument, converting a numeric string.
     pub(crate) fn number(&self, place: usize) -> mlua::Result<f64> {
         match self.get(place) {
             Some(Value::Number(number)) => Ok(*number),
@@ -191,23 +194,23 @@ impl Arguments<'_> {
         }
     }
 
-    /// As [`number`](Arguments::number), without its fraction.
+    /// Like [`number`](Arguments::number), but truncates to an integer.
     pub(crate) fn integer(&self, place: usize) -> mlua::Result<i64> {
         self.number(place).map(crate::number::to_integer)
     }
 
-    /// As [`integer`](Arguments::integer); `otherwise` if it is absent or nil.
+    /// Like [`integer`](Arguments::integer), but returns `otherwise` if the argument is absent or nil.
     pub(crate) fn integer_or(&self, place: usize, otherwise: i64) -> mlua::Result<i64> {
         if self.lacks(place) { Ok(otherwise) } else { self.integer(place) }
     }
 
-    /// An argument of another type than the function takes.
+    /// Returns the error for an argument of the wrong type.
     pub(crate) fn mismatch(&self, place: usize, expected: &str) -> Error {
         let found = self.get(place).map_or("no value", type_name);
         self.bad(place, &format!("{expected} expected, got {found}"))
     }
 
-    /// Something else is wrong with an argument.
+    /// Returns Lua's "bad argument" error, with `what` as the reason.
     pub(crate) fn bad(&self, place: usize, what: &str) -> Error {
         let (mut place, mut name) = (place, "?".to_owned());
         let found = self.lua.inspect_stack(0, |debug| {

@@ -9,7 +9,7 @@ pub(crate) struct Recent<V> {
     entries_max: usize,
     bytes: usize,
     known: HashMap<Digest, Known<V>>,
-    /// Time of the last use → digest; the first one is dropped next.
+    /// The digests by time of last use. The first one is evicted next.
     order: BTreeMap<u64, Digest>,
     uses: u64,
 }
@@ -26,7 +26,8 @@ impl<V: Clone> Recent<V> {
         Recent { bytes_max, entries_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
     }
 
-    /// Adds a value of `bytes`, unless the digest is known or the value alone exceeds the limit.
+    /// Adds a value of size `bytes`, unless the digest is already cached or the value exceeds the limit by
+    /// itself.
     pub(crate) fn insert(&mut self, digest: Digest, value: V, bytes: usize) {
         if bytes > self.bytes_max || self.get(&digest).is_some() {
             return;
@@ -43,7 +44,7 @@ impl<V: Clone> Recent<V> {
         }
     }
 
-    /// The value; counts as a use.
+    /// Returns the value, and marks it as recently used.
     pub(crate) fn get(&mut self, digest: &Digest) -> Option<V> {
         let known = self.known.get_mut(digest)?;
         // A value that is already the newest needs no update, so repeated runs of one script are

@@ -8,9 +8,9 @@ use mlua::RegistryKey;
 pub struct FunctionInfo {
     /// The name for `FCALL`.
     pub name: String,
-    /// The library's description of it.
+    /// The description given by the library.
     pub description: Option<String>,
-    /// Its flags.
+    /// The function's flags.
     pub flags: ScriptFlags,
 }
 

@@ -1,17 +1,17 @@
-//! Replies as Lua values and back, by the rules of Redis 7.
+//! Conversion between replies and Lua values, by the rules of Redis 7.
 
 use crate::meter::Meter;
 use crate::number::to_integer;
 use kvorum_model::{Container, ErrorReply, Reply, decimal_text, double_text};
 use mlua::{Lua, Table, Value};
 
-/// How deep the arrays of a script's reply may be nested.
+/// The maximum nesting depth of a script's reply.
 const REPLY_DEPTH_MAX: usize = 128;
 
-/// What an element of a reply takes beside its bytes.
+/// The estimated size of a reply element, in addition to its contents.
 const ELEMENT_BYTES: usize = 64;
 
-/// A command's reply as a script sees it after `redis.setresp(protocol)`.
+/// Converts a command's reply to the value that a script sees after `redis.setresp(protocol)`.
 pub(crate) fn to_lua(lua: &Lua, reply: &Reply, protocol: u8) -> mlua::Result<Value> {
     let three = protocol == 3;
     let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
@@ -71,7 +71,7 @@ pub(crate) fn to_lua(lua: &Lua, reply: &Reply, protocol: u8) -> mlua::Result<Val
     }
 }
 
-/// A table of tables of two.
+/// Converts pairs to a table of two-element tables.
 fn nested(lua: &Lua, pairs: &[(Reply, Reply)], protocol: u8) -> mlua::Result<Value> {
     let table = lua.create_table_with_capacity(pairs.len(), 0)?;
     for (place, (first, second)) in pairs.iter().enumerate() {
@@ -80,7 +80,7 @@ fn nested(lua: &Lua, pairs: &[(Reply, Reply)], protocol: u8) -> mlua::Result<Val
     Ok(Value::Table(table))
 }
 
-/// About the bytes of a reply's Lua value.
+/// Estimates the size of a reply as a Lua value, in bytes.
 pub(crate) fn lua_bytes(reply: &Reply) -> usize {
     const STRING: usize = 48;
     const TABLE: usize = 160;
@@ -121,13 +121,13 @@ fn sequence<'r>(lua: &Lua, items: impl Iterator<Item = &'r Reply>, protocol: u8)
     Ok(Value::Table(table))
 }
 
-/// An error's text as scripts see it: always with a code before the message.
+/// Returns an error message as scripts see it, always with a code in front.
 pub(crate) fn error_text(text: &str) -> String {
     let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
     format!("{code} {}", message.trim_matches(['\r', '\n']))
 }
 
-/// Turns what a script returned into its reply.
+/// Converts a script's return value to a reply.
 pub(crate) struct Converter<'m> {
     meter: &'m Meter,
     bytes: usize,
@@ -138,7 +138,7 @@ impl<'m> Converter<'m> {
         Converter { meter, bytes: 0 }
     }
 
-    /// The reply, or an error: the script has ended, or the reply is too large.
+    /// Converts a value to a reply. Fails if the script has been ended or the reply is too large.
     pub(crate) fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
         self.meter.charge(1)?;
         self.take(ELEMENT_BYTES)?;

@@ -12,7 +12,7 @@ const DIGEST_BYTES: usize = 40;
 pub struct Digest([u8; DIGEST_BYTES]);
 
 impl Digest {
-    /// Of a text.
+    /// Computes the digest of `text`.
     pub fn of(text: &[u8]) -> Digest {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut hex = [0; DIGEST_BYTES];
@@ -24,14 +24,15 @@ impl Digest {
         Digest(hex)
     }
 
-    /// As a client sent it, in whatever case; `None` if it can't be one, which `EVALSHA` answers with `NOSCRIPT`.
+    /// Parses a digest sent by a client, ignoring case. Returns `None` if it is malformed, in which case
+    /// `EVALSHA` replies with `NOSCRIPT`.
     pub fn parse(text: &[u8]) -> Option<Digest> {
         let mut hex: [u8; DIGEST_BYTES] = text.try_into().ok()?;
         hex.make_ascii_lowercase();
         hex.iter().all(u8::is_ascii_hexdigit).then_some(Digest(hex))
     }
 
-    /// The digits.
+    /// Returns the hexadecimal digits.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
@@ -54,14 +55,14 @@ pub fn sha1_hex(bytes: &[u8]) -> String {
     Digest::of(bytes).as_str().to_owned()
 }
 
-/// What a script says about itself in its first line: `#!lua flags=no-writes,allow-stale`.
+/// The flags that a script declares in its first line: `#!lua flags=no-writes,allow-stale`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags {
-    /// There is no such line: Redis then judges the script by the commands that it calls.
+    /// The script has no such line. Redis then decides by the commands that it calls.
     pub undeclared: bool,
     /// The script writes nothing.
     pub no_writes: bool,
-    /// The script may run although memory is short.
+    /// The script may run when the memory limit has been reached.
     pub allow_oom: bool,
     /// The script may run on a stale replica.
     pub allow_stale: bool,
@@ -72,7 +73,7 @@ pub struct ScriptFlags {
 }
 
 impl ScriptFlags {
-    /// The names of those that are set, as a script or library spells them.
+    /// Returns the names of the flags that are set, as spelled in a script or library.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.no_writes, "no-writes"),
@@ -84,7 +85,7 @@ impl ScriptFlags {
         all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name)
     }
 
-    /// Sets the flag of this name; `false` if there is none.
+    /// Sets the flag with this name. Returns `false` if the name is unknown.
     pub(crate) fn set(&mut self, name: &[u8]) -> bool {
         let flag = match name {
             b"no-writes" => &mut self.no_writes,
@@ -105,34 +106,36 @@ pub struct Script {
     text: Bytes,
     digest: Digest,
     flags: ScriptFlags,
-    /// Where the Lua text begins: at the end of the first line, if that is for us, so that line numbers stay as they are.
+    /// The offset of the Lua code. If there is a shebang line, it points at the newline that ends it, so that
+    /// line numbers are preserved.
     lua_at: usize,
 }
 
 impl Script {
-    /// Takes a script as `EVAL` and `SCRIPT LOAD` get it. The errors are about its first line.
+    /// Creates a script from the text passed to `EVAL` or `SCRIPT LOAD`. Fails if its shebang line is
+    /// invalid.
     pub fn new(text: Bytes) -> Result<Script, ErrorReply> {
         let digest = Digest::of(&text);
         let (flags, lua_at) = first_line(&text)?;
         Ok(Script { text, digest, flags, lua_at })
     }
 
-    /// The whole text.
+    /// Returns the full source code.
     pub fn text(&self) -> &Bytes {
         &self.text
     }
 
-    /// The digest of the whole text.
+    /// Returns the digest of the full source code.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// What the first line says.
+    /// Returns the flags declared in the first line.
     pub fn flags(&self) -> ScriptFlags {
         self.flags
     }
 
-    /// What the interpreter compiles.
+    /// Returns the Lua code to compile, without the shebang line.
     pub(crate) fn lua(&self) -> &[u8] {
         self.text.get(self.lua_at..).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Global functions of ours, and the helpers of the sandbox's own Lua code.
+//! Global functions implemented in Rust, and the helpers for the sandbox's own Lua code.
 
 use crate::library::Library;
 use crate::meter::{COLLECTED_BYTES_PER_STEP, Meter, Output};
@@ -7,7 +7,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, MultiValue, Table, Value};
 use std::rc::Rc;
 
-/// The global functions that take the place of Lua's.
+/// Adds the global functions that replace Lua's built-in ones.
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("loadstring", |arguments, _| {
         let text = arguments.string(1)?;
@@ -19,12 +19,12 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("gcinfo", |arguments, _| Ok(arguments.lua.used_memory() / 1024))
 }
 
-/// What the sandbox's Lua code needs of us.
+/// Returns the table of Rust helpers that the sandbox's Lua code uses.
 pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let library = Library::new(lua, meter)?;
     library.function("check", |_, meter| meter.check())?;
     library.function("room", |_, meter| meter.room())?;
-    // Where a script failed is known only before its calls are undone.
+    // The position of an error is known only until the stack is unwound.
     library.function("failed", |arguments, meter| {
         let place = script_frame(arguments.lua);
         let place = place.and_then(|frame| Some(format!("{}:{}", frame.source, frame.line?)));
@@ -39,7 +39,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     library.function("caught", |arguments, meter| {
         let value = thrown(arguments.lua, meter, arguments.get(1).cloned().unwrap_or_default())?;
         if matches!(&value, Value::String(text) if *text == OUT_OF_MEMORY) {
-            // The sandbox has collected garbage.
+            // Charge for the garbage collection that the sandbox has just run.
             meter.charge(meter.bytes_max as u64 / COLLECTED_BYTES_PER_STEP)?;
         }
         if let Value::Table(table) = &value
@@ -52,11 +52,12 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     Ok(library.table)
 }
 
-/// Compiles text, never a binary chunk, which could do anything to the process. As in Lua: nil and the message on errors.
+/// Compiles source text. Binary chunks are refused, because they could compromise the process. As in Lua,
+/// returns nil and the message on error.
 fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> mlua::Result<MultiValue> {
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
-    // Lua 5.1 does not keep the name alive while it compiles: this does.
+    // Lua 5.1 does not keep the chunk name alive while it compiles, so hold a reference to it.
     let held = lua.create_string(&name)?;
     let compiled = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
     drop(held);
@@ -96,7 +97,7 @@ fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue
     compile(arguments.lua, &text.bytes, name.as_deref().unwrap_or(b"=(load)"))
 }
 
-/// The collector belongs to the interpreter: scripts can ask it to collect, but not change it.
+/// Implements `collectgarbage`. Scripts can request a collection, but cannot reconfigure the collector.
 fn collect(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> {
     let lua = arguments.lua;
     let option = if arguments.lacks(1) { None } else { Some(arguments.string(1)?) };

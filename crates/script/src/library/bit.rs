@@ -7,7 +7,7 @@ use mlua::LuaString;
 /// Adding it moves the lowest 32 bits of a whole number to the lowest bits of the double.
 const SHIFT: f64 = 6_755_399_441_055_744.0;
 
-/// The lowest 32 bits of an argument, rounded to a whole number.
+/// Rounds an argument to an integer and returns its lowest 32 bits.
 fn bits(arguments: &Arguments<'_>, place: usize) -> mlua::Result<u32> {
     Ok((arguments.number(place)? + SHIFT).to_bits() as u32)
 }

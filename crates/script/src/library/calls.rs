@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 /// Cost of a command in instructions.
 const CALL_STEPS: u64 = 20;
-/// A command of so many words needs no allocation for them.
+/// Commands with up to this many words need no heap allocation for the word list.
 const USUAL_WORDS: usize = 6;
 
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {

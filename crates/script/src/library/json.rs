@@ -1,4 +1,5 @@
-//! `cjson`: JSON as Lua CJSON 2.1 writes and reads it, which scripts store and compare as text.
+//! The `cjson` library. It encodes and decodes exactly like Lua CJSON 2.1, because scripts store and compare
+//! the JSON as text.
 
 use crate::library::Library;
 use crate::library::json_config::{Config, DEPTH_MAX, Invalid};
@@ -15,7 +16,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     fill(library, &library.meter.json)
 }
 
-/// Adds the functions, which share their settings.
+/// Adds the functions of one `cjson` instance, which share `config`.
 fn fill(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
     let settings = Rc::clone(config);
     library.function("encode", move |arguments, meter| {
@@ -106,7 +107,7 @@ fn at_most(arguments: &Arguments<'_>, count: usize) -> mlua::Result<()> {
     if arguments.len() > count { Err(arguments.bad(count + 1, "found too many arguments")) } else { Ok(()) }
 }
 
-/// Sets a number, if there is an argument, and returns the one that holds.
+/// Updates an integer setting from an optional argument, and returns its current value.
 fn whole(
     arguments: &Arguments<'_>,
     place: usize,
@@ -124,7 +125,7 @@ fn whole(
     Ok(setting.get())
 }
 
-/// Sets what is on or off, if there is an argument, and returns what holds.
+/// Updates a boolean setting from an optional argument, and returns its current value.
 fn switch(arguments: &Arguments<'_>, place: usize, setting: &Cell<bool>) -> mlua::Result<bool> {
     if !arguments.lacks(place) {
         setting.set(match arguments.get(place) {
@@ -226,14 +227,15 @@ impl Writer<'_> {
         self.output.push(b']')
     }
 
-    /// The length of the array that a table is; not above 0 if it is none.
+    /// Returns the length of a table if it is an array, and zero or less otherwise.
     fn array_length(&self, table: &Table) -> mlua::Result<i32> {
         let (mut last, mut count) = (0, 0i32);
         for pair in table.pairs::<Value, Value>() {
             self.meter.charge(1)?;
             match pair?.0 {
                 Value::Integer(key) if key >= 1 => {
-                    // A key that is too large for an int reads as the smallest, and the table as an object.
+                    // A key too large for an `int` becomes the minimum value, so the table is encoded as an
+                    // object.
                     last = i32::try_from(key).map_or(i32::MIN, |key| key.max(last));
                     count = count.saturating_add(1);
                 }

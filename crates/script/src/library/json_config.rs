@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 
-/// Limit for the nesting, whatever the settings: each level uses stack memory.
+/// The maximum nesting depth, regardless of the settings. Each level uses stack memory.
 pub(super) const DEPTH_MAX: i32 = 1_000;
 
-/// How to write numbers that JSON does not have.
+/// How to encode numbers that JSON cannot represent (NaN and infinity).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Invalid {
     Refuse,
@@ -45,7 +45,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Back to what a script begins with.
+    /// Restores the default settings.
     pub(crate) fn reset(&self) {
         let fresh = Config::default();
         self.sparse_convert.swap(&fresh.sparse_convert);

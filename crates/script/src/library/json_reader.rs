@@ -1,4 +1,4 @@
-//! JSON into Lua values, with the tolerance and the error texts of Lua CJSON.
+//! Decodes JSON into Lua values, with the same leniency and error messages as Lua CJSON.
 
 use crate::library::json_config::Config;
 use crate::meter::Meter;
@@ -22,7 +22,7 @@ enum Token {
 }
 
 impl Token {
-    /// As errors name it.
+    /// Returns the token's name in error messages.
     fn name(&self) -> &'static str {
         match self {
             Token::ObjectBegin => "T_OBJ_BEGIN",
@@ -45,7 +45,7 @@ pub(crate) struct Reader<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     at: usize,
-    /// Where the last token begins, or where it went wrong.
+    /// The offset of the last token, or of the error within it.
     token_at: usize,
     depth: i32,
     config: &'a Config,
@@ -57,7 +57,7 @@ impl<'a> Reader<'a> {
         Reader { lua, text, at: 0, token_at: 0, depth: 0, config, meter }
     }
 
-    /// The one value that the text holds.
+    /// Parses the input, which must contain exactly one value.
     pub(crate) fn document(&mut self) -> mlua::Result<Value> {
         if self.text.len() >= 2 && self.text.iter().take(2).any(|byte| *byte == 0) {
             return Err(error_at(self.lua, "JSON parser does not support UTF-16 or UTF-32"));
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A byte of the text; 0 behind its end, where a zero byte ends it, too.
+    /// Returns the byte at `at`, or 0 past the end. A NUL byte in the input also ends it.
     fn byte(&self, at: usize) -> u8 {
         self.text.get(at).copied().unwrap_or(0)
     }
@@ -233,7 +233,8 @@ impl<'a> Reader<'a> {
         Token::String(text)
     }
 
-    /// Adds the character of `\uXXXX`, or of two of them that make one, and returns how long that is.
+    /// Decodes a `\uXXXX` escape or a surrogate pair of them, appends the character to `text`, and returns
+    /// the length of the escape.
     fn character(&self, text: &mut Vec<u8>) -> Option<usize> {
         let unit = |at: usize| {
             let digits = self.text.get(at + 2..at + 6)?;
@@ -249,13 +250,14 @@ impl<'a> Reader<'a> {
             }
             _ => (first, 6),
         };
-        // A second half alone is no character.
+        // `from_u32` rejects an unpaired low surrogate.
         text.extend(char::from_u32(code)?.encode_utf8(&mut [0; 4]).as_bytes());
         Some(length)
     }
 }
 
-/// Whether C reads a number where JSON has none: `+1`, `0x10`, `007`, `inf`, `nan`.
+/// Returns whether the text starts with a number that C accepts but JSON does not, such as `+1`, `0x10`,
+/// `007`, `inf` or `nan`.
 fn is_no_json_number(text: &[u8]) -> bool {
     if text.first() == Some(&b'+') {
         return true;

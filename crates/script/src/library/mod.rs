@@ -1,4 +1,5 @@
-//! The libraries of ours that scripts see, in place of C code that Redis has or that Lua guards too little.
+//! The libraries available to scripts, implemented in Rust. They replace Redis' C libraries, and those of
+//! Lua's functions that lack resource limits.
 
 pub(crate) mod base;
 pub(crate) mod bit;

@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack in the choice of forms that Redis' library makes.
+//! The `cmsgpack` library. It chooses the same MessagePack encodings as Redis' library.
 
 use crate::library::Library;
 use crate::library::msgpack_reader::{unpack, unpack_limit, unpack_one};
@@ -38,7 +38,8 @@ struct Writer<'m> {
     output: Output,
 }
 
-/// The first bytes for a length: one byte with the length in it, if there is room; else a tag and the length in 8, 16 or 32 bits.
+/// The header formats of a type with a length: a single byte if the length fits, and otherwise a tag followed
+/// by an 8-, 16- or 32-bit length.
 struct Head {
     short: u8,
     short_max: usize,

@@ -1,14 +1,14 @@
-//! MessagePack into Lua values.
+//! Decodes MessagePack into Lua values.
 
 use crate::meter::Meter;
 use crate::raise::{Arguments, Raised, error_at};
 use mlua::{Lua, MultiValue, Value};
 use std::rc::Rc;
 
-/// Nesting beyond which data is refused: each level takes room on the thread's stack.
+/// The maximum nesting depth. Each level uses stack memory.
 const DEPTH_MAX: usize = 1_000;
 
-/// Values that one call can return.
+/// The maximum number of values that one call can return.
 const VALUES_MAX: usize = 7_900;
 
 const TOO_MANY: &str =
@@ -35,7 +35,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next bytes as a big-endian number.
+    /// Reads a big-endian unsigned integer of `width` bytes.
     fn unsigned(&mut self, width: usize) -> mlua::Result<u64> {
         Ok(self.take(width)?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
     }
@@ -115,22 +115,24 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A number of so many bits with its sign.
+/// Sign-extends a number of `bits` bits.
 fn extended(number: u64, bits: u32) -> i64 {
     number.cast_signed() << (64 - bits) >> (64 - bits)
 }
 
-/// All values of a text.
+/// Implements `cmsgpack.unpack`, which decodes all values in a string.
 pub(crate) fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
     read(arguments, meter, None, 0)
 }
 
-/// One value, from an offset on; the next offset comes first.
+/// Implements `cmsgpack.unpack_one`, which decodes one value at an offset. Returns the next offset, then the
+/// value.
 pub(crate) fn unpack_one(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
     read(arguments, meter, Some(1), arguments.integer_or(2, 0)?)
 }
 
-/// Some values, from an offset on; the next offset comes first.
+/// Implements `cmsgpack.unpack_limit`, which decodes a limited number of values from an offset. Returns the
+/// next offset, then the values.
 pub(crate) fn unpack_limit(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
     read(arguments, meter, Some(arguments.integer(2)?), arguments.integer_or(3, 0)?)
 }

@@ -1,4 +1,4 @@
-//! `struct`: numbers and strings in the layouts of C.
+//! The `struct` library, which packs and unpacks numbers and strings in C layouts.
 
 use crate::library::Library;
 use crate::meter::{Meter, Output};
@@ -9,10 +9,10 @@ use std::rc::Rc;
 
 const INTEGER_BYTES_MAX: usize = 32;
 const ALIGNMENT_DEFAULT: usize = 8;
-/// Values that one call can return.
+/// The maximum number of values that one call can return.
 const VALUES_MAX: usize = 7_900;
 
-/// A format text on its way through its options.
+/// A parser for a format string, with the current byte order and alignment.
 struct Format<'a> {
     arguments: &'a Arguments<'a>,
     text: &'a [u8],
@@ -20,7 +20,7 @@ struct Format<'a> {
     alignment: usize,
 }
 
-/// One option: its letter and the bytes that it takes.
+/// One format option: its letter and its size in bytes.
 struct Element {
     letter: u8,
     bytes: usize,
@@ -55,7 +55,7 @@ impl<'a> Format<'a> {
         Ok(Some(Element { letter: *letter, bytes }))
     }
 
-    /// The number that follows in the text.
+    /// Parses the number that follows in the format, or returns `otherwise` if there is none.
     fn number(&mut self, otherwise: usize) -> mlua::Result<usize> {
         let digits = self.text.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let Some((number, rest)) = self.text.split_at_checked(digits).filter(|_| digits > 0) else {
@@ -69,7 +69,7 @@ impl<'a> Format<'a> {
         number.ok_or_else(|| error_at(self.arguments.lua, "integral size overflow"))
     }
 
-    /// Bytes before an element that begins at its alignment.
+    /// Returns the number of padding bytes needed to align an element at offset `at`.
     fn padding(&self, at: usize, option: &Element) -> usize {
         if option.bytes == 0 || option.letter == b'c' {
             return 0;
@@ -78,7 +78,7 @@ impl<'a> Format<'a> {
         size.wrapping_sub(at & (size - 1)) & (size - 1)
     }
 
-    /// An option that concerns the order of bytes or their alignment.
+    /// Applies an option that sets the byte order or the alignment.
     fn control(&mut self, letter: u8) -> mlua::Result<()> {
         match letter {
             b' ' => {}
@@ -100,7 +100,7 @@ impl<'a> Format<'a> {
         Ok(())
     }
 
-    /// Bytes, the lowest first, in the order of the format.
+    /// Converts between little-endian order and the format's byte order.
     fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.big_endian {
             bytes.reverse();
@@ -162,7 +162,7 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
     arguments.lua.create_string(&output.bytes)
 }
 
-/// An integer of the format: lowest byte first.
+/// Decodes a little-endian integer.
 fn integer(bytes: &[u8], signed: bool) -> f64 {
     let value = bytes.iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
     if !signed {

@@ -1,4 +1,5 @@
-//! `math.random` with numbers that follow from the seed of the call, by the generator that Redis uses on every platform.
+//! A deterministic `math.random`, seeded for each call. It uses the same generator as Redis does on every
+//! platform.
 
 use crate::library::Library;
 use crate::meter::Meter;
@@ -8,10 +9,10 @@ use std::rc::Rc;
 const MULTIPLIER: u64 = 0x5_DEEC_E66D;
 const INCREMENT: u64 = 0xB;
 const STATE_MASK: u64 = (1 << 48) - 1;
-/// The lowest bits of a state that a script has seeded.
+/// The low 16 bits of the state after `math.randomseed`.
 const SEEDED_LOW: u64 = 0x330E;
 
-/// The next of the numbers that `lrand48` gives: 31 bits.
+/// Advances the `lrand48` generator, and scales its 31-bit output to a number between 0 and 1.
 fn next(meter: &Meter) -> f64 {
     let state = meter.random.get().wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & STATE_MASK;
     meter.random.set(state);
@@ -19,7 +20,7 @@ fn next(meter: &Meter) -> f64 {
     f64::from(drawn % i32::MAX.cast_unsigned()) / f64::from(i32::MAX)
 }
 
-/// As C casts a long to an int.
+/// Reads an integer argument, truncated as by a C cast from `long` to `int`.
 fn int(arguments: &Arguments<'_>, place: usize) -> mlua::Result<i32> {
     Ok(arguments.integer(place)? as i32)
 }

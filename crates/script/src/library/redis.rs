@@ -6,11 +6,11 @@ use crate::reply::error_text;
 use crate::script::sha1_hex;
 use mlua::{Table, Value};
 
-/// The version of Redis whose scripting this is.
+/// The Redis version whose scripting API is implemented.
 const REDIS_VERSION: &str = "7.2.4";
 const REDIS_VERSION_NUMBER: u32 = 0x0007_0204;
 
-/// Levels of `redis.log` and targets of `redis.set_repl`, in Redis' numbers.
+/// The levels of `redis.log` and the targets of `redis.set_repl`, with Redis' values.
 const CONSTANTS: [(&str, u32); 9] = [
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
@@ -23,12 +23,12 @@ const CONSTANTS: [(&str, u32); 9] = [
     ("REPL_ALL", 3),
 ];
 
-/// An error that `redis.…` functions raise: a table, whose text has a code.
+/// Returns the error that `redis.*` functions raise: a table whose message starts with an error code.
 pub(crate) fn raised(text: &str) -> mlua::Error {
     Raised::Reply(format!("ERR {text}")).into()
 }
 
-/// A table with one field, as replies of status and errors are.
+/// Creates a table with a single field, the form of status and error replies.
 pub(crate) fn single(
     arguments: &Arguments<'_>,
     name: &str,
@@ -49,7 +49,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         if arguments.len() != 1 {
             return Err(raised("wrong number of arguments"));
         }
-        // What is no text counts as an empty one.
+        // An argument that is not a string is hashed as the empty string.
         let text = arguments.string(1).map(|text| sha1_hex(&text.as_bytes()));
         Ok(text.unwrap_or_else(|_| sha1_hex(b"")))
     })?;
@@ -75,7 +75,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         Ok(())
     })?;
     calls::open(library)?;
-    // Effects are always replicated, and to all: there is nothing to choose.
+    // Effects are always replicated to all replicas, so this only validates its argument.
     library.function("set_repl", |arguments, _| {
         if arguments.len() != 1 {
             return Err(raised("redis.set_repl() requires one argument."));

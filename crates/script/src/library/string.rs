@@ -1,4 +1,5 @@
-//! `string.find`, `match`, `gmatch`, `gsub` and `rep`: the functions of Lua's string library that could run on without an end.
+//! Metered versions of `string.find`, `match`, `gmatch`, `gsub` and `rep`, the functions of Lua's string
+//! library that could otherwise run without bound.
 
 use crate::library::Library;
 use crate::meter::{Meter, Output};
@@ -8,10 +9,10 @@ use mlua::{Error, Function, Lua, MultiValue, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Bytes that are copied or searched at about the cost of one instruction.
+/// The number of bytes that can be copied or searched at about the cost of one instruction.
 const BYTES_PER_STEP: u64 = 64;
 
-/// Characters with a meaning in patterns.
+/// The characters that have a special meaning in patterns.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
 /// Replaces the functions in Lua's own table.
@@ -24,7 +25,7 @@ pub(crate) fn open(library: &Library<'_>, protected_call: Function) -> mlua::Res
     library.function("rep", repeat)
 }
 
-/// Puts the position before the message of a malformed pattern.
+/// Prefixes the error for a malformed pattern with the script's position.
 fn located(lua: &Lua, error: Error) -> Error {
     match &error {
         Error::ExternalError(inner) => match inner.downcast_ref::<Raised>() {
@@ -39,7 +40,7 @@ fn place(at: usize) -> Value {
     Value::Integer(at as i64)
 }
 
-/// The byte at which a search begins, from Lua's counting, in which negative places count from the end.
+/// Converts Lua's 1-based start index, which counts from the end if negative, to a byte offset.
 fn start(init: i64, length: usize) -> usize {
     if init < 0 {
         length.saturating_sub(usize::try_from(init.unsigned_abs()).unwrap_or(usize::MAX))
@@ -57,7 +58,7 @@ fn captured(lua: &Lua, text: &[u8], capture: Capture) -> mlua::Result<Value> {
     }
 }
 
-/// All captures of a match; the whole match if there are none and `whole` is asked for.
+/// Returns all captures of a match. If there are none and `whole` is set, returns the whole match.
 fn all_captures(
     lua: &Lua,
     text: &[u8],
@@ -211,7 +212,7 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
     Ok((Value::String(lua.create_string(&output.bytes)?), count))
 }
 
-/// Writes a replacement text, with captures in place of `%0` to `%9`.
+/// Writes a replacement template, substituting captures for `%0` to `%9`.
 fn expand(
     template: &[u8],
     text: &[u8],
@@ -237,7 +238,7 @@ fn expand(
     Ok(())
 }
 
-/// Calls a function of the script by Lua's `pcall`, which keeps error values as they are, and passes an error on.
+/// Calls a script's function through Lua's `pcall`, which preserves error values, and propagates any error.
 fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Value>) -> mlua::Result<Value> {
     meter.room()?;
     let mut all = vec![function];
@@ -249,7 +250,7 @@ fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Val
     match result {
         Value::Error(error) => Err(*error),
         Value::String(text) => {
-            // Its position is in it already.
+            // The message already includes its position.
             meter.carried.replace(Some(Value::String(text)));
             Err(Raised::Carried.into())
         }

@@ -8,7 +8,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 use std::rc::Rc;
 
-/// Lua's own functions that scripts get as they are.
+/// Lua's built-in globals that scripts can use directly.
 const PLAIN: [&str; 14] = [
     "assert",
     "error",
@@ -33,27 +33,29 @@ const INNER: [&str; 8] =
 const LIBRARIES: [&str; 9] =
     ["string", "table", "math", "coroutine", "redis", "cjson", "cmsgpack", "struct", "bit"];
 
-/// Free handles without which a state counts as broken.
+/// The number of free handles below which a state counts as broken.
 const SPARE_HANDLES: usize = 16;
 
 /// The parts of a Lua state that running a script needs.
 pub(crate) struct Sandbox {
     pub(crate) lua: Lua,
     pub(crate) meter: Rc<Meter>,
-    /// The real table of globals, which scripts can't change.
+    /// The real table of globals, which scripts cannot modify.
     pub(crate) globals: Table,
-    /// Runs a compiled script: true and its value, or false and what it has raised.
+    /// Runs a compiled script. Returns true and its result, or false and the value that it raised.
     pub(crate) run: Function,
-    /// Makes the globals of a library of functions, and the function that opens the others to it once it has loaded.
+    /// Creates the globals for a function library, and a function that exposes the remaining globals once the
+    /// library has loaded.
     pub(crate) library_globals: Function,
-    /// What scripts see in place of the real tables: always empty, unless one of Lua's own functions has written into it.
+    /// The read-only proxies that scripts see instead of the real tables. They are empty unless one of Lua's
+    /// built-in functions has written into them.
     views: Vec<Table>,
-    /// The names of chunks, which Lua 5.1 may free while it still uses them.
+    /// Keeps the chunk names alive, which Lua 5.1 could otherwise free while it still uses them.
     _names: Vec<LuaString>,
 }
 
 impl Sandbox {
-    /// A new state. The limit holds from here on: without room for the libraries, there is an error.
+    /// Creates a state. The memory limit applies from here on, and must leave room for the libraries.
     pub(crate) fn new(memory_bytes_max: usize) -> mlua::Result<Sandbox> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let meter = Rc::new(Meter::new(memory_bytes_max));
@@ -97,18 +99,18 @@ impl Sandbox {
         Ok(Sandbox { lua, meter, globals, run, library_globals, views, _names: names })
     }
 
-    /// Whether the state can still make the handles that any script needs.
+    /// Returns whether the state can still create the handles that every script needs.
     pub(crate) fn is_usable(&self) -> bool {
         (0..SPARE_HANDLES).map(|_| self.lua.create_table()).collect::<mlua::Result<Vec<_>>>().is_ok()
     }
 
-    /// Empties what scripts see in place of the real tables: nothing of a script may reach the next one.
+    /// Clears the proxy tables, so that no data leaks from one script to the next.
     pub(crate) fn tidy(&self) -> mlua::Result<()> {
         self.views.iter().filter(|view| !view.is_empty()).try_for_each(Table::clear)
     }
 }
 
-/// Adds the libraries of ours and returns the table `redis`.
+/// Adds the libraries implemented in Rust, and returns the `redis` table.
 fn add_libraries(lua: &Lua, meter: &Rc<Meter>, globals: &Table, pcall: Function) -> mlua::Result<Table> {
     let text = Library { lua, meter, table: globals.raw_get("string")? };
     string::open(&text, pcall)?;

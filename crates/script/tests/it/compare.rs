@@ -1,4 +1,5 @@
-//! The same snippets in a real Redis 7.0 and here. Start one for it: `REDIS=127.0.0.1:port cargo test -p kvorum-script -- --ignored`.
+//! Runs the same snippets here and in a real Redis 7.0, and compares the replies. Start a Redis, then run
+//! `REDIS=127.0.0.1:port cargo test -p kvorum-script -- --ignored`.
 
 use crate::host::{Bench, show};
 use crate::snippets;
@@ -43,7 +44,7 @@ impl Redis {
     }
 }
 
-/// Where we differ on purpose: a part of the snippet, and why.
+/// Intentional differences from Redis: a substring of the snippet, and the reason.
 const DIFFERS: &[(&str, &str)] = &[
     ("'bbbbbbbbbbbbb', 65", "a missing argument is called nil there"),
     ("echo', -0.0", "numbers are given to commands as by Redis 7.2"),
@@ -51,7 +52,7 @@ const DIFFERS: &[(&str, &str)] = &[
     ("echo', 1/3", "numbers are given to commands as by Redis 7.2"),
     ("echo', 2^6", "numbers are given to commands as by Redis 7.2"),
     ("echo', -2^63", "numbers are given to commands as by Redis 7.2"),
-    // These functions are written in Lua here, where a call in tail position takes the place of its caller.
+    // Kvorum implements these functions in Lua, where a tail call replaces its caller's frame.
     ("return coroutine.wrap(function() error", "the error names no line"),
     ("return coroutine.wrap(function() redis.call", "the error names no line"),
     ("return unpack()", "the error names no line"),
@@ -75,7 +76,7 @@ fn snippets_do_what_they_do_in_a_real_redis() {
             continue;
         }
         redis.ask(&[b"FLUSHALL"]);
-        // Settings of libraries outlive a script there, and errors would depend on the snippets before.
+        // In Redis, library settings outlive a script, so errors would depend on the preceding snippets.
         redis.ask(&[b"SCRIPT", b"FLUSH", b"SYNC"]);
         let theirs = show(&redis.ask(&[b"EVAL", text.as_bytes(), b"0"]));
         let ours = Bench::new_run(&text);

@@ -6,7 +6,7 @@ use kvorum_script::{Call, FunctionLibrary};
 const CALL: Call<'_> =
     Call { keys: &[b"k"], args: &[b"a", b"b"], read_only: false, seed: 0, instructions_max: 1_000_000 };
 
-/// Loads a library: the names of its functions or the error.
+/// Loads a library, and returns the names of its functions or the error.
 fn load(bench: &mut Bench, text: &str) -> String {
     let functions = FunctionLibrary::new(text.to_owned().into())
         .and_then(|library| bench.interpreter.functions(&library))
@@ -42,7 +42,7 @@ fn functions_are_registered_in_both_forms() {
         call(&mut bench, text, "first", &read_only),
         "-ERR Can not execute a script with write flag using *_ro command."
     );
-    // A script sees nothing of it.
+    // A script sees neither the function's keys nor `register_function`.
     assert_eq!(bench.show("return {#KEYS, type(rawget(redis, 'register_function'))}"), "[0, \"nil\"]");
 }
 
@@ -88,7 +88,8 @@ fn libraries_that_do_not_load_say_why() {
     }
 }
 
-// `redis.call` was made anew for each run: one that a library had kept failed in the next.
+// Regression test: `redis.call` was recreated for each run, so a reference that a library had kept failed in
+// the next run.
 #[test]
 fn a_kept_function_of_redis_calls_by_the_rules_of_the_present_run() {
     let mut bench = Bench::new();
@@ -104,8 +105,9 @@ fn a_kept_function_of_redis_calls_by_the_rules_of_the_present_run() {
     assert_eq!(bench.store.calls, 2);
 }
 
-/// Each cached script and function held an mlua handle, of which Lua 5.1 has 8,000. From then on every script
-/// failed with "out of Lua stack"; shortly before, those that passed many arguments to a command did.
+/// Regression test: each cached script and function held an mlua handle, of which Lua 5.1 has 8,000. Once
+/// they ran out, every script failed with "out of Lua stack". Shortly before that, scripts that passed many
+/// arguments to a command failed.
 #[test]
 fn cached_scripts_and_functions_do_not_use_up_the_interpreter() {
     let mut bench = Bench::new();

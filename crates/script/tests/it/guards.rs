@@ -1,10 +1,11 @@
-//! Each danger of Lua 5.1 has a guard, and each guard a test that would crash or hang without it.
+//! Tests of the sandbox's guards against the hazards of Lua 5.1. Each test would crash or hang without its
+//! guard.
 
 use crate::host::{Bench, show};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_script::{Ended, Limits};
 
-/// The reply, or why there is none; and that the next script works.
+/// Runs a script and returns its outcome, after checking that the next script still works.
 #[track_caller]
 fn outcome(bench: &mut Bench, text: &str) -> Result<Reply, Ended> {
     let outcome = bench.try_run(text, &[], &[]);
@@ -173,7 +174,7 @@ fn endless_recursion_is_an_error() {
 
 #[test]
 fn coroutines_that_wait_do_not_get_around_the_stack_limit() {
-    // Each is begun where the stack is short, and goes on where it is long.
+    // Each coroutine is started on a shallow stack and resumed on a deep one.
     fails_with(
         "local all = {}
         local function deep(n, run) if n == 0 then return run() end local ok, e = pcall(deep, n - 1, run) return ok or error(e, 0) end
@@ -234,13 +235,13 @@ fn nothing_of_a_script_reaches_the_next_one() {
         let shown = bench.show(text);
         assert!(shown.contains("Attempt to modify a readonly table"), "{text}: {shown}");
     }
-    // Lua's own functions write into whatever they get.
+    // Lua's built-in functions bypass the read-only protection.
     bench.run("table.insert(math, 'leak') table.insert(_G, 'leak')");
     assert_eq!(bench.show("return {math[1], rawget(_G, 1)}"), "[]");
     bench.run("cjson.encode_max_depth(1) redis.setresp(3)");
     assert_eq!(bench.show("return {cjson.encode({{1}}), redis.call('get', 'none')}"), "[\"[[1]]\", nil]");
     bench.run("local mt = getmetatable(redis.pcall('get', 'x')) collectgarbage('stop')");
-    // What belongs to a run ends with it.
+    // The keys and arguments of a run are gone in the next one.
     bench.try_run("return 1", &[b"key"], &[b"argument"]).unwrap();
     assert_eq!(bench.show("return {#KEYS, #ARGV}"), "[0, 0]");
 }

@@ -111,18 +111,18 @@ impl Bench {
         self.try_run(text, &[], &[]).expect("a reply")
     }
 
-    /// What a fresh store replies, as text.
+    /// Runs a script against a fresh store, and returns the reply as text.
     pub(crate) fn new_run(text: &str) -> String {
         Bench::new().show(text)
     }
 
-    /// The reply as text: errors and strings as they are.
+    /// Runs a script and returns the reply as text.
     pub(crate) fn show(&mut self, text: &str) -> String {
         show(&self.run(text))
     }
 }
 
-/// A reply as RESP2 carries it, for people.
+/// Formats a reply for display, with the structure that it has in RESP2.
 pub(crate) fn show(reply: &Reply) -> String {
     let list = |items: Vec<String>| format!("[{}]", items.join(", "));
     match reply {

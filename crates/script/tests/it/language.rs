@@ -1,4 +1,4 @@
-//! What scripts see. The expected texts are those of Redis 7.0.
+//! Tests of the language and API that scripts see. The expected texts are those of Redis 7.0.
 
 use crate::host::{Bench, show};
 use kvorum_model::{ErrorReply, Reply};

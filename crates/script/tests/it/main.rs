@@ -1,4 +1,4 @@
-//! Scripts as a whole, from outside. One binary: a module for each subject.
+//! Integration tests of scripting, in one binary with a module for each subject.
 
 #![expect(clippy::unwrap_used, reason = "a helper of tests may fail as a test does")]
 

@@ -1,9 +1,9 @@
-//! Random scripts: whatever they are, they end, and the interpreter goes on.
+//! Checks that randomly generated scripts always end and leave the interpreter usable.
 
 use crate::host::Bench;
 use kvorum_script::Limits;
 
-/// A small generator (SplitMix64): the seed in a message repeats the failure.
+/// A small random number generator (SplitMix64). The seed in a failure message reproduces the failure.
 struct Dice(u64);
 
 impl Dice {

@@ -1,9 +1,10 @@
-//! Snippets whose replies a real Redis and ours must give alike: each on its own, and combinations of functions and values.
+//! Snippets for which Kvorum and a real Redis must give the same reply: individual cases, and combinations of
+//! functions and values.
 
-/// Errors, conversions, and what scripts see.
+/// One-line snippets that cover errors, conversions and the script environment.
 const SINGLE: &str = include_str!("snippets.txt");
 
-/// The same, on several lines.
+/// Snippets that span several lines.
 const LINES: &[&str] = &[
     "\nerror('x')",
     "local function f() error('x', 2) end\nf()",
@@ -75,7 +76,7 @@ const VALUES: &[&str] = &[
     "function() end",
 ];
 
-/// Calls of one value.
+/// Expressions in which `V` is replaced by each value.
 const ONE: &[&str] = &[
     "cjson.encode(V)",
     "cjson.encode({V})",
