@@ -1,4 +1,7 @@
-//! A member's way into an epoch: fetch what is final, stage the basis, then one atomic step.
+//! Adoption of an epoch by a member: it fetches the committed data, stages the items of the basis, and then
+//! enters the epoch with one atomic record.
+//!
+//! S is the applied index that the epoch starts from, as in `docs/strong.md`.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +18,21 @@ use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId, TransferId};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AdoptionProgress {
     pub(crate) adopt: Adopt,
-    /// Own items at or below S that a source confirmed.
+    /// This replica's items at or below S that a source confirmed as committed.
     confirmed: BTreeSet<OpId>,
-    /// Whether every final item up to S was named: then what was not is surely cancelled.
+    /// Whether the transfer listed every committed item up to S. If so, an item that it did not list was
+    /// cancelled.
     named_all: bool,
-    /// Everything final up to S is here.
+    /// Whether all committed data up to S is stored locally.
     final_done: bool,
-    /// How it came.
+    /// The kind of transfer that brought the committed data, if one was needed.
     way: Option<TransferKind>,
     staged: BTreeSet<OpId>,
     pub(crate) incoming: Vec<Incoming>,
 }
 
 impl AdoptionProgress {
-    /// Starts. Nothing is taken from the member's state yet.
+    /// Starts the transfers that the adoption needs. Nothing is removed from the member's state yet.
     pub(crate) fn begin(core: &mut Core, now: Moment, adopt: Adopt, out: &mut Effects) -> AdoptionProgress {
         let target = adopt.applied.op;
         let mut adopting = AdoptionProgress {
@@ -53,20 +57,21 @@ impl AdoptionProgress {
         adopting
     }
 
-    /// Whether the own tail up to S is final by its position: this replica is in the basis' epoch,
-    /// whose adopters hold no item at or below an applied index that is not final, and S is not of
-    /// the new epoch.
+    /// Returns whether this replica's tail up to S is known to be committed by its position alone. That holds
+    /// if the replica is in the epoch of the basis, whose members hold only committed items at or below an
+    /// applied index, and S does not belong to the new epoch.
     fn by_position(&self, core: &Core) -> bool {
         core.log.epoch == self.adopt.basis_epoch
             && self.adopt.applied.op.epoch() <= self.adopt.basis_epoch
             && core.replica_state == ReplicaState::Complete
     }
 
-    /// Fetches the values of basis items that are not here, from one holder for each group, all at the same time.
+    /// Fetches the values of the basis items that are missing locally. Items with the same holders share one
+    /// transfer, and all transfers run concurrently.
     fn state(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let mut groups: Vec<(Vec<StoreId>, Vec<OpId>)> = Vec::new();
         for basis in self.adopt.basis.iter().filter(|basis| !core.log.has(basis.item.op)) {
-            // The manager comes last: it may be fetching itself.
+            // Try the manager last, because it may still be fetching the items itself.
             let mut holders: Vec<StoreId> =
                 basis.holders.as_slice().iter().copied().filter(|store| *store != core.id).collect();
             if core.id != self.adopt.promise.manager && !holders.contains(&self.adopt.promise.manager) {
@@ -111,7 +116,8 @@ impl AdoptionProgress {
                 self.final_done = true;
                 self.way = Some(done.way);
                 if done.way == TransferKind::Files {
-                    // They have taken the place of what was here already.
+                    // The files have replaced the existing data, so raise the GC watermarks before the
+                    // adoption completes.
                     core.shipped(done.way, upto);
                 }
                 self.named_all = done.way == TransferKind::Items;
@@ -139,7 +145,8 @@ impl AdoptionProgress {
         }
     }
 
-    /// Whether no source can serve this adoption any more, and the leader, for whom all of its basis is final by now, offers a newer state.
+    /// Returns whether `newer` should replace this adoption: no source can serve this one any more, and
+    /// `newer` offers a later state and comes from the leader, for which the whole basis is committed.
     pub(crate) fn is_outrun_by(&self, newer: &Adopt) -> bool {
         let leads = newer.basis_epoch == newer.promise.epoch;
         leads
@@ -152,7 +159,8 @@ impl AdoptionProgress {
         self.final_done && self.adopt.basis.iter().all(|basis| here(basis.item.op))
     }
 
-    /// From where final data is being brought, if it is.
+    /// Returns the op id above which committed data is being fetched, or `None` if no such transfer is
+    /// running.
     pub(crate) fn since(&self) -> Option<OpId> {
         self.incoming.iter().filter_map(Incoming::since).min()
     }
@@ -164,8 +172,11 @@ impl AdoptionProgress {
         }
     }
 
-    /// The one atomic step into the epoch. `held` are the items whose clients wait for their fate:
-    /// up to S it is decided; above it is told when the epoch is known to lead, for one that never does decides nothing.
+    /// Enters the epoch with one atomic record.
+    ///
+    /// `held` lists the items whose clients are waiting for an outcome. Outcomes up to S are reported now.
+    /// Those above S are reported once the epoch is known to have a leader, because an epoch that never gets
+    /// one decides nothing.
     pub(crate) fn adopt(self, core: &mut Core, held: &mut Vec<(OpId, Outcome)>, out: &mut Effects) {
         let target = self.adopt.applied;
         let by_position = self.by_position(core);
@@ -209,7 +220,7 @@ impl AdoptionProgress {
         self.enter(core, applied, (retract, put, items, replica_state), out);
     }
 
-    /// The outcome of a deposed leader's item, if this epoch gets a leader.
+    /// Returns the outcome of a deposed leader's item, assuming that this epoch gets a leader.
     fn outcome(&self, core: &Core, op: OpId, in_basis: bool) -> Outcome {
         let target = self.adopt.applied.op;
         let here = self.by_position(core) && core.log.has_in_tail(op);
@@ -255,7 +266,7 @@ impl AdoptionProgress {
     }
 }
 
-/// What a replica in an epoch reports to its leader.
+/// Returns the message with which a replica reports its adoption to the manager or leader.
 pub(crate) fn adopted_message(core: &Core) -> Message {
     Message::Adopted {
         epoch: core.log.epoch,

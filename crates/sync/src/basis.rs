@@ -1,4 +1,4 @@
-//! The sync basis: what a new epoch starts from, computed from the tails of a majority.
+//! The basis: the items that a new epoch starts with, computed from the log tails of a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +12,18 @@ use crate::types::{Applied, Epoch, OpId, StoreId};
 /// The frozen basis of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Basis {
-    /// The highest epoch among the answers.
+    /// The highest adopted epoch among the gathered replicas.
     pub(crate) epoch: Epoch,
-    /// The highest applied index among the answers.
+    /// The highest applied index among the gathered replicas.
     pub(crate) applied: Applied,
-    /// The items above it, by op id.
+    /// The items above `applied`, sorted by op id.
     pub(crate) items: Vec<BasisItem>,
-    /// The replicas that can serve what is final up to the applied index.
+    /// The replicas that can serve the committed data up to `applied`.
     pub(crate) sources: Vec<StoreId>,
 }
 
 impl Basis {
-    /// The basis of these answers, which come from a majority.
+    /// Computes the basis from the replies to a gather, which must come from a majority.
     pub(crate) fn of(answers: &BTreeMap<StoreId, Promised>, config: &Config) -> Basis {
         let epoch = answers.values().map(|answer| answer.epoch).max().unwrap_or_default();
         let gives = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);
@@ -47,7 +47,8 @@ impl Basis {
         let mut items: Vec<BasisItem> = union
             .into_values()
             .map(|(item, holders)| {
-                // A member whose applied index covers the item would have it too, but then the item is not above the highest applied index.
+                // A member could also have the item below its applied index, but then the item would not be
+                // above the highest applied index.
                 BasisItem { item, completed: holders.len() == quorum, holders: ShortList::of(&holders) }
             })
             .collect();
@@ -58,14 +59,14 @@ impl Basis {
         Basis { epoch, applied, items, sources: sources.map(|(store, _)| *store).collect() }
     }
 
-    /// The last op of the basis.
+    /// Returns the last op id of the basis.
     pub(crate) fn end(&self) -> OpId {
         self.items.last().map_or(self.applied.op, |last| last.item.op)
     }
 }
 
-/// Takes out every item that reads, directly or through others, an item on none of the sync quorum. Items only read lower op ids, so
-/// one pass upwards finds them all.
+/// Removes every item that depends, directly or transitively, on an item that no gathered replica has. Items
+/// depend only on lower op ids, so one ascending pass finds them all.
 fn skip(union: &mut BTreeMap<OpId, (Item, Vec<StoreId>)>, applied: OpId) {
     let mut kept: BTreeSet<OpId> = BTreeSet::new();
     union.retain(|op, (item, _)| {

@@ -1,50 +1,54 @@
-//! Settings of a replica: plain numbers, each with its unit in its name.
+//! The settings of a replica. Each is a plain number with its unit in its name.
 
 use crate::mutations::Rule;
 use crate::types::SERIAL_MAX;
 
-/// Limits and times of one replica. All members of a group should have the same ones; safety does not depend on it.
+/// The limits and timeouts of one replica. All members of a group should use the same values, but safety does
+/// not depend on that.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// Items in flight to one follower; a follower with a full window is demoted to catch-up.
+    /// The maximum number of items in flight to one follower. A follower with a full window is demoted to
+    /// catch-up.
     pub window_items: usize,
-    /// Items kept in memory below the commit index: small gaps are filled, and follower reads
-    /// answered, from them.
+    /// The number of items kept in memory below the commit index, to fill small gaps and to serve follower
+    /// reads.
     pub retain_items: usize,
-    /// Data connections between two nodes; items travel over any of them.
+    /// The number of data connections between two nodes. An item may be sent over any of them.
     pub lanes: u8,
-    /// How long a manager with a majority of answers waits for the rest.
+    /// How long a manager that has replies from a majority waits for the remaining replies.
     pub gather_grace_micros: u64,
-    /// After how long without an answer a message is repeated.
+    /// How long to wait for a reply before a message is resent.
     pub resend_micros: u64,
-    /// How often the commit index is told by itself while items are in flight, which carry it too.
+    /// The interval between separate commit index messages while items, which also carry the commit index,
+    /// are in flight.
     pub commit_index_micros: u64,
-    /// After how long without an item in flight the last commit index is told.
+    /// How long no item must be in flight before the leader sends the latest commit index.
     pub settled_micros: u64,
-    /// How often an applied index that moves is stored.
+    /// The interval at which an advancing applied index is persisted.
     pub applied_micros: u64,
-    /// How long a manager may take to lead before it reports.
+    /// How long a manager may take to become leader before it notifies the control plane.
     pub manage_micros: u64,
-    /// How long a leader may go without committing what is proposed before it asks to be replaced.
+    /// How long a leader may have pending items without committing any before it asks to be replaced.
     pub stall_micros: u64,
-    /// Least time between two requests to the control plane.
+    /// The minimum time between two requests to the control plane.
     pub ask_micros: u64,
-    /// How long a follower holds a read for an item that it does not have yet, before it hands the read to the leader.
+    /// How long a follower lets a read wait for a missing item before it forwards the read to the leader.
     pub read_wait_micros: u64,
-    /// Reads waiting at one replica.
+    /// The maximum number of reads waiting at one replica.
     pub reads_waiting_max: usize,
     /// A gap of at most this many items is filled item by item.
     pub small_gap_items: u64,
-    /// Pieces that a receiver has in flight in one transfer.
+    /// The maximum number of pieces in flight in one transfer.
     pub piece_credit: u64,
-    /// Transfers that one replica serves at the same time.
+    /// The maximum number of transfers that one replica serves concurrently.
     pub transfers_served_max: usize,
-    /// The last serial given out in one epoch.
+    /// The highest serial that may be assigned in one epoch.
     pub serial_max: u64,
-    /// How far the shard's time may be ahead of the leader's wall clock, in milliseconds: as much as two good clocks may differ. Further ahead, a
-    /// clock was wrong, and the shard's time follows the clock back.
+    /// How far the shard's time may be ahead of the leader's wall clock, in milliseconds: the maximum skew
+    /// between two correct clocks. A larger lead means that a clock was wrong, and the shard's time is set
+    /// back to the wall clock.
     pub time_lead_ms: u64,
-    /// Rules switched off, to show that their absence is noticed.
+    /// The protocol rules that are disabled, to show that the tests detect their absence.
     #[cfg(feature = "mutations")]
     pub mutations: crate::mutations::Mutations,
 }
@@ -77,20 +81,20 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The time that follows on `last` when the wall clock says `wall`, both in milliseconds: it does not fall, unless it is further ahead than good
-    /// clocks differ.
+    /// Returns the shard's next time, given its previous time `last` and the wall clock `wall`, both in
+    /// milliseconds. The time does not decrease unless `last` is ahead of `wall` by more than `time_lead_ms`.
     pub(crate) const fn shard_time(&self, last: u64, wall: u64) -> u64 {
         let stays = last > wall && (last - wall <= self.time_lead_ms || !self.holds(Rule::TimeFollowsClock));
         if stays { last } else { wall }
     }
 
-    /// Whether a rule holds: always, outside tests with the `mutations` feature.
+    /// Returns whether `rule` is enabled. Only tests with the `mutations` feature can disable a rule.
     #[cfg(feature = "mutations")]
     pub(crate) const fn holds(&self, rule: Rule) -> bool {
         self.mutations.holds(rule)
     }
 
-    /// Whether a rule holds: always, outside tests with the `mutations` feature.
+    /// Returns whether a rule is enabled, which is always the case without the `mutations` feature.
     #[cfg(not(feature = "mutations"))]
     #[inline]
     #[expect(clippy::unused_self, reason = "this build asks its settings")]

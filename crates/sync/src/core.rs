@@ -1,4 +1,4 @@
-//! What a replica has in every role.
+//! The state and operations of a replica that all roles share.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,8 @@ use crate::mutations::Rule;
 use crate::records::{Pending, Records};
 use crate::types::{Applied, Digest, Epoch, Moment, OpId, Promise, RecordId, ReplicaState, StoreId};
 
-/// Commit indexes whose digest is remembered until the own applied index gets there.
+/// The maximum number of commit indexes that wait for a digest comparison until the local applied index
+/// reaches them.
 const COMPARED_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -21,19 +22,19 @@ pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) promise: Promise,
     pub(crate) promise_record: RecordId,
-    /// Whom this member followed before.
+    /// The manager that this member followed before its current promise.
     pub(crate) former_manager: StoreId,
     pub(crate) adopted_record: RecordId,
     pub(crate) replica_state: ReplicaState,
     pub(crate) log: Log,
     pub(crate) records: Records,
-    /// The highest commit index heard in the adopted epoch.
+    /// The highest commit index received in the adopted epoch.
     pub(crate) announced: OpId,
-    /// Commit indexes with the leader's digest, waiting for the own applied index.
+    /// Commit indexes, each with the leader's digest, that the local applied index has not reached yet.
     compared_at: VecDeque<(OpId, Digest)>,
-    /// The digest of the own log at the last told point that it reached.
+    /// The local digests at the announced commit indexes that the applied index has reached.
     reached: VecDeque<(OpId, Digest)>,
-    /// The applied index last handed out for storing, and when a tick did that.
+    /// The applied index last submitted for storage. `stored_at` is the last time that a tick submitted one.
     pub(crate) stored_applied: OpId,
     stored_at: Moment,
     /// The applied index last known to be durable.
@@ -42,7 +43,8 @@ pub(crate) struct Core {
     pub(crate) gc_floor: OpId,
     asked: Option<Moment>,
     pub(crate) transfers: u64,
-    /// Sources that were given up for their silence since the last complete transfer. Each doubles the timeouts.
+    /// The number of sources abandoned for not responding since the last complete transfer. Each one doubles
+    /// the timeouts.
     pub(crate) transfer_backoff: u32,
 }
 
@@ -74,12 +76,12 @@ impl Core {
         }
     }
 
-    /// Whether this replica's acknowledgements count.
+    /// Returns whether this replica's acknowledgements count towards a majority.
     pub(crate) fn counts(&self) -> bool {
         self.replica_state == ReplicaState::Complete || !self.config.holds(Rule::RebuildingCountsNot)
     }
 
-    /// Whether this replica is in the epoch that it follows.
+    /// Returns whether this replica has both promised and adopted `epoch`.
     pub(crate) fn in_epoch(&self, epoch: Epoch) -> bool {
         self.promise.epoch == epoch && self.log.epoch == epoch
     }
@@ -96,13 +98,13 @@ impl Core {
         id
     }
 
-    /// Sends a message once everything handed out so far is durable.
+    /// Sends `message` once `record`, and therefore every earlier record, is durable.
     pub(crate) fn send_behind(&self, to: StoreId, message: Message, record: RecordId, out: &mut Effects) {
         let after = if self.records.is_durable(record) { After::Now } else { After::Durable(record) };
         out.push(Effect::Send { to, lane: Lane::Control, message, after });
     }
 
-    /// Makes a durable promise. The caller checked that it is higher than the current one.
+    /// Persists a promise. The caller must have checked that it is higher than the current one.
     pub(crate) fn make_promise(&mut self, promise: Promise, out: &mut Effects) {
         self.former_manager = self.promise.manager;
         self.promise = promise;
@@ -110,7 +112,7 @@ impl Core {
             self.persist(Record::Promise(promise), Durability::Synced, Pending::Promise, out);
     }
 
-    /// Asks the control plane, at a bounded rate.
+    /// Asks the control plane for a new nomination, at most once per `ask_micros`.
     pub(crate) fn ask(&mut self, now: Moment, why: Ask, above: Epoch, out: &mut Effects) {
         if self.asked.is_some_and(|asked| now.micros_since(asked) < self.config.ask_micros) {
             return;
@@ -119,11 +121,12 @@ impl Core {
         out.push(Effect::Ask { why, above: above.max(self.promise.epoch) });
     }
 
-    /// Hears of a commit index of the epoch; its digest, where one came along, is compared on reaching exactly that point.
+    /// Records a commit index of the adopted epoch. If it came with a digest, the digests are compared when
+    /// the applied index reaches exactly that index.
     pub(crate) fn receive_commit_index(&mut self, commit_index: OpId, digest: Option<Digest>) {
         self.announced = self.announced.max(commit_index);
         if digest.is_some() && commit_index == self.log.applied.op {
-            // An item brought the point before its digest came: it is compared all the same.
+            // An item delivered this commit index before its digest arrived. Compare the digests anyway.
             self.reached.push_back((commit_index, self.log.applied.digest));
         }
         if let Some(digest) = digest
@@ -137,7 +140,8 @@ impl Core {
         }
     }
 
-    /// Moves the applied index to min(commit index, end of the own gap-free durable prefix).
+    /// Advances the applied index to the commit index or to the end of the local gap-free durable prefix,
+    /// whichever is lower.
     pub(crate) fn advance_applied(&mut self, out: &mut Effects) {
         let target = if self.config.holds(Rule::AppliedStopsAtGap) {
             self.announced.min(self.log.prefix_end())
@@ -163,7 +167,7 @@ impl Core {
         }
     }
 
-    /// Takes a point that the member was brought to by a transfer.
+    /// Advances the applied index to the target of a completed transfer.
     pub(crate) fn install(&mut self, applied: Applied, out: &mut Effects) {
         if applied.op <= self.log.applied.op {
             return;
@@ -174,8 +178,8 @@ impl Core {
         self.store_applied(out);
     }
 
-    /// Hands the applied index out for storing now and then. A lower one on disk is true as well: so this needs no sync, and does not happen once an
-    /// item.
+    /// Submits the applied index for storage periodically. A stale applied index on disk is still correct, so
+    /// it needs no sync and is not written for every item.
     pub(crate) fn tick_applied(&mut self, now: Moment, out: &mut Effects) {
         if now.micros_since(self.stored_at) >= self.config.applied_micros
             && self.stored_applied < self.log.applied.op
@@ -185,7 +189,7 @@ impl Core {
         }
     }
 
-    /// Hands the applied index out for storing, if it moved since the last time.
+    /// Submits the applied index for storage if it has advanced since the last submission.
     fn store_applied(&mut self, out: &mut Effects) {
         if self.stored_applied < self.log.applied.op {
             self.stored_applied = self.log.applied.op;
@@ -211,9 +215,9 @@ impl Core {
         self.persist(Record::ReplicaState(replica_state), Durability::Synced, Pending::Other, out);
     }
 
-    /// What a complete transfer says of the history here: of items that came as a delta only the
-    /// newest versions at the source are there, and what came as files may lack tombstones that the
-    /// source had purged.
+    /// Raises the GC watermarks after a complete transfer, to reflect the history that it did not bring. A
+    /// delta contains only the source's newest version of each key, and files may also lack tombstones that
+    /// the source had purged.
     pub(crate) fn shipped(&mut self, way: TransferKind, upto: OpId) {
         self.transfer_backoff = 0;
         if way != TransferKind::Items {
@@ -224,17 +228,18 @@ impl Core {
         }
     }
 
-    /// Whether a view at the applied index finds its history.
+    /// Returns whether the tree still has the history that a read at the applied index needs.
     pub(crate) fn has_history(&self) -> bool {
         self.floor <= self.log.applied.op || !self.config.holds(Rule::ReadableAboveFloor)
     }
 
-    /// Digests at told points that the applied index has just reached.
+    /// Removes and returns the next announced commit index that the applied index has reached, with the local
+    /// digest at that index.
     pub(crate) fn take_reached(&mut self) -> Option<(OpId, Digest)> {
         self.reached.pop_front()
     }
 
-    /// Throws the data away and starts over, keeping the promise.
+    /// Discards all data and starts rebuilding. The promise is kept.
     pub(crate) fn rebuild(&mut self, out: &mut Effects) {
         self.persist(Record::Rebuild, Durability::Synced, Pending::Applied(OpId::ZERO), out);
         self.replica_state = ReplicaState::Rebuilding { until: OpId::MAX };

@@ -1,10 +1,10 @@
-//! Digests compared at commit indexes: the odd one against a majority is found.
+//! Comparison of the replicas' digests at a commit index, to find a replica that differs from the majority.
 
 use std::collections::VecDeque;
 
 use crate::types::{Digest, OpId};
 
-/// Points under comparison.
+/// The maximum number of commit indexes under comparison at a time.
 const COMPARED_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -12,7 +12,7 @@ struct Vote {
     commit_index: OpId,
     /// The leader's own digest.
     own: Digest,
-    /// Place of the member and its digest.
+    /// The index and digest of each member that has reported.
     votes: Vec<(usize, Digest)>,
     alarmed: bool,
 }
@@ -22,19 +22,19 @@ pub(crate) struct Digests {
     told: VecDeque<Vote>,
 }
 
-/// What a comparison found.
+/// The result of a digest comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Verdict {
-    /// Nothing to say.
+    /// No action is needed so far.
     Fine,
-    /// The member at this position differs from a majority.
+    /// The member at this index differs from a majority.
     Odd(usize),
-    /// They differ, and no majority says which is right.
+    /// The digests differ, and no majority agrees on one.
     Torn,
 }
 
 impl Digests {
-    /// Remembers a point that was told with its digest.
+    /// Records a commit index that the leader announced, with the leader's digest.
     pub(crate) fn told(&mut self, commit_index: OpId, own: Digest) {
         if self.told.len() == COMPARED_MAX {
             self.told.pop_front();
@@ -42,12 +42,13 @@ impl Digests {
         self.told.push_back(Vote { commit_index, own, votes: Vec::new(), alarmed: false });
     }
 
-    /// The leader's digest at a point that it told.
+    /// Returns the leader's digest at a commit index that it announced.
     pub(crate) fn own(&self, commit_index: OpId) -> Option<Digest> {
         self.told.iter().find(|vote| vote.commit_index == commit_index).map(|vote| vote.own)
     }
 
-    /// A member's digest at a point. `voters` have voices, `need` of them make a majority.
+    /// Records a member's digest at `commit_index` and compares it with the others. `voters` is the number of
+    /// voting members, and `need` is the size of a majority.
     pub(crate) fn vote(
         &mut self,
         commit_index: OpId,

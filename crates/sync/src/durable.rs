@@ -1,67 +1,71 @@
-//! What a member keeps on disk, and how each record changes it.
+//! The durable state of a member, and the records that change it.
 
 use std::collections::BTreeMap;
 
 use crate::item::Item;
 use crate::types::{Applied, Epoch, OpId, Promise, ReplicaState};
 
-/// A change of the durable state. A driver stores each record **atomically** (one engine batch, one log record), in the order given,
-/// together with what the record says about the tree. [`Durable::apply`] is the meaning of each, to the letter.
+/// A change to the durable state. The driver stores each record **atomically** (one engine batch, one log
+/// record) and in the order given, together with the changes to the tree that the record implies.
+/// [`Durable::apply`] defines the exact meaning of each record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// Values of the item at `version = op`, and the item itself as the batch's note under that
-    /// version. (At or below a floor that shipped files raised above the applied index: the note
-    /// alone, because the files brought the values.)
+    /// Stores the item's values at `version = op`, and the item itself as the batch's note under that
+    /// version. If transferred files have raised the tree's floor above the applied index and the item is at
+    /// or below that floor, only the note is stored, because the files brought the values.
     Item(Item),
-    /// The highest epoch followed.
+    /// Stores the promise to the highest epoch seen.
     Promise(Promise),
-    /// The one step into an epoch.
+    /// Enters an epoch atomically.
     Adopt(Box<Adoption>),
-    /// The applied index; notes at or below it may be released and floors raised once this is durable.
+    /// Stores the applied index. Once this record is durable, notes at or below the index may be released and
+    /// the GC watermarks may be raised.
     Applied(Applied),
-    /// Drop the tree's content, the tail, the applied index and the adopted epoch; keep the promise; the member counts nowhere.
+    /// Drops the tree's content, the tail, the applied index and the adopted epoch, but keeps the promise.
+    /// The member then counts in no majority.
     Rebuild,
-    /// The member counts again, or learned until where it does not.
+    /// Stores that the member counts in majorities again, or the op id that it must reach before it does.
     ReplicaState(ReplicaState),
 }
 
-/// See [`Record::Adopt`]. In this order within one batch: retract, put.
+/// The content of [`Record::Adopt`]. Within the one batch, the retracts come before the puts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Adoption {
-    /// The epoch, promised and adopted.
+    /// The promise for the epoch that is adopted.
     pub promise: Promise,
-    /// Own items that are not part of it: retract their keys (their notes name them) at their versions.
+    /// Local items that are not part of the epoch. The driver retracts their keys, which their notes list, at
+    /// their versions.
     pub retract: Vec<OpId>,
-    /// Items whose values wait in the staging buffer: put values and notes.
+    /// Items whose values are in the staging buffer. The driver stores their values and notes.
     pub put: Vec<Item>,
-    /// The new applied index: never below the old one.
+    /// The new applied index, which is never below the old one.
     pub applied: Applied,
-    /// The last op of the basis.
+    /// The last op id of the basis.
     pub basis_end: OpId,
-    /// Whether the member counts from here on.
+    /// Whether the member counts in majorities after the adoption.
     pub replica_state: ReplicaState,
 }
 
-/// The durable state of a member, as a driver reads it at start ([`crate::Replica::recover`]): the state keys and the notes above the
-/// applied index. A new store has the default.
+/// The durable state of a member, which the driver reads at startup for [`crate::Replica::recover`] from the
+/// state keys and the notes above the applied index. A new store has the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Durable {
-    /// `pre_epoch`.
+    /// The highest promise made (`pre_epoch` in the published algorithm).
     pub promise: Promise,
     /// The adopted epoch.
     pub epoch: Epoch,
-    /// The end of that epoch's basis.
+    /// The last op id of the adopted epoch's basis.
     pub basis_end: OpId,
     /// The applied index.
     pub applied: Applied,
-    /// The items above it.
+    /// The items above the applied index.
     pub tail: BTreeMap<OpId, Item>,
-    /// Whether the member counts.
+    /// Whether the member counts in majorities.
     pub replica_state: ReplicaState,
 }
 
 impl Durable {
-    /// What a record means.
+    /// Applies `record` to this state. This function defines the meaning of each record.
     pub fn apply(&mut self, record: &Record) {
         match record {
             Record::Item(item) => {

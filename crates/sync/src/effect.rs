@@ -1,4 +1,5 @@
-//! What a replica wants done, each with the condition that it waits for.
+//! Effects: the actions that a replica asks its driver to perform, each with the condition that it must wait
+//! for.
 
 use crate::durable::Record;
 use std::sync::Arc;
@@ -11,257 +12,270 @@ use crate::types::{Applied, Epoch, OpId, RecordId, StoreId, Token, TransferId};
 /// When an effect may be carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum After {
-    /// At once.
+    /// Immediately.
     Now,
-    /// When this record, and so every record before it, is durable. If the replica stops before that, the effect is void.
+    /// Once this record, and therefore every earlier record, is durable. If the replica stops before that,
+    /// the effect is discarded.
     Durable(RecordId),
 }
 
-/// Over which connection a message goes.
+/// The connection over which a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// The control connection: never behind data.
+    /// The control connection, on which messages never queue behind data.
     Control,
     /// One of the data connections.
     Data(u8),
 }
 
-/// What became of an item whose fate a client waits for after its leader was deposed.
+/// The outcome of an item that was still pending when its leader was deposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The item is committed: answer the client.
+    /// The item is committed, so the client can be sent its reply.
     Kept,
-    /// It was retracted: surely not executed.
+    /// The item was retracted and has definitely not been executed.
     Cancelled,
-    /// Not known, and never will be here. The client is told so, in a code that no library repeats by itself.
+    /// This replica does not know the outcome and never will. The client receives an error code that client
+    /// libraries do not retry automatically.
     Unknown,
 }
 
-/// Why the control plane is asked for a new nomination.
+/// The reason for asking the control plane for a new nomination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Ask {
-    /// The epoch is at or below a promise: a fresh one is needed.
+    /// The epoch is at or below an existing promise, so a higher one is needed.
     StaleEpoch,
-    /// A manager does not get to lead in its time.
+    /// The manager did not become leader in time.
     NotLeading,
-    /// A leader commits nothing.
+    /// The leader has pending items but is not committing any.
     NoCommit,
-    /// The serials run out.
+    /// The serials of the epoch are running out.
     Serials,
-    /// The leader's data is the odd one against a majority.
+    /// The leader's digest differs from that of a majority.
     OddDigest,
-    /// Storage or operator wants it.
+    /// The storage engine or an operator asked the leader to step down.
     StepDown(crate::input::StepDown),
-    /// The member is being rebuilt and may not manage.
+    /// The member is being rebuilt and cannot be a manager.
     Rebuilding,
 }
 
-/// What an operator must hear of.
+/// A condition that must be reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Alarm {
-    /// Digests differ at this point and no majority says which is right.
+    /// The digests differ at this commit index, and no majority agrees on one.
     Digests(OpId),
-    /// A member was quarantined at this point and will be rebuilt.
+    /// The member was quarantined at this commit index and will be rebuilt.
     Quarantined(StoreId, OpId),
     /// A transfer found no source that can serve it.
     NoSource,
 }
 
-/// A request of the core. The driver carries effects out in order, except that a waiting one holds up nothing behind it.
+/// A request from the core to its driver. The driver performs effects in order, except that an effect waiting
+/// for its condition does not block later ones.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Store the record, in one engine batch, behind all records before it. See [`Record`] for what must be atomic.
+    /// Store the record in one engine batch, after all earlier records. See [`Record`] for what must be
+    /// atomic.
     Persist {
-        /// Its name; [`crate::Input::Persisted`] says when it is durable.
+        /// The record's id, which [`crate::Input::Persisted`] reports once the record is durable.
         id: RecordId,
-        /// What to store.
+        /// The record to store.
         record: Record,
-        /// `Synced` always; otherwise the group's own durability class is enough (a group of one), or none at all (applied indexes).
+        /// The required durability: `Synced`, except for the items of a group of one (the group's durability
+        /// class) and for applied indexes (none).
         durability: Durability,
     },
     /// Send a message.
     Send {
-        /// To whom.
+        /// The recipient.
         to: StoreId,
-        /// Over which connection.
+        /// The connection to use.
         lane: Lane,
-        /// What.
+        /// The message to send.
         message: Message,
-        /// When.
+        /// The condition for sending it.
         after: After,
     },
-    /// The proposal is an item now; its record and writes follow.
+    /// The proposal was accepted as an item. The effects that store and replicate it follow.
     Accepted {
-        /// The proposal.
+        /// The proposal's token.
         token: Token,
-        /// Its op id.
+        /// The op id assigned to the item.
         op: OpId,
     },
-    /// The proposal or read was surely not executed.
+    /// The proposal or read was refused and has definitely not been executed.
     Refused {
-        /// The request.
+        /// The request's token.
         token: Token,
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
     /// There is capacity again after [`Refusal::Busy`].
     Capacity,
-    /// These items are committed, with everything in their reads: answer their clients.
+    /// These items and all their dependencies are committed. Reply to their clients.
     Committed {
-        /// First.
+        /// The first committed item.
         first: OpId,
-        /// Last, of the same epoch.
+        /// The last committed item, in the same epoch as `first`.
         last: OpId,
     },
     /// This replica no longer leads. Clients of its uncommitted items wait for [`Effect::Settled`].
     Deposed,
-    /// What became of an item of a deposed leader.
+    /// Reports the outcome of a deposed leader's item.
     Settled {
-        /// The item.
+        /// The item's op id.
         op: OpId,
-        /// Its fate.
+        /// The item's outcome.
         outcome: Outcome,
     },
-    /// The applied index moved: views of followers read at it, but only while [`crate::Replica::is_readable`]. Floors may rise to
-    /// [`crate::Replica::floor_limit`], which waits for the record that carries it.
+    /// The applied index has advanced. Followers read at this index, but only while
+    /// [`crate::Replica::is_readable`] is true. The GC watermarks may rise to
+    /// [`crate::Replica::floor_limit`], which advances once the record with this index is durable.
     Visible {
         /// The applied index.
         applied: Applied,
     },
-    /// The reply may go out.
+    /// The reply to the read may be sent.
     ReadReady {
-        /// The read.
+        /// The read's token.
         token: Token,
     },
-    /// What the read rested on is gone, or this replica does not lead any more: evaluate it again (here or at the new leader).
+    /// An item that the read depended on is gone, or this replica is no longer the leader. Evaluate the read
+    /// again, here or at the new leader.
     ReadAgain {
-        /// The read.
+        /// The read's token.
         token: Token,
     },
-    /// Answer the read from this store. For each key: at version `committed` if it is not zero (and if what is found there has another
-    /// version, hand the read to the leader: two keys of one hash), else at the applied index.
+    /// Serve the read from the local store. Read each key at version `committed` if that is not zero, and
+    /// otherwise at the applied index. If the entry found at `committed` has another version, two keys share
+    /// a hash: forward the read to the leader.
     ReadHere {
-        /// The read.
+        /// The read's token.
         token: Token,
-        /// The view.
+        /// The applied index to read at.
         applied: OpId,
-        /// For each key of the question, what the leader knows; `pending` gives the label.
+        /// The leader's state for each key of the read. `pending` provides the label of a labelled read.
         keys: ShortList<KeyState>,
     },
-    /// Hand the read to the leader.
+    /// Forward the read to the leader.
     ReadAtLeader {
-        /// The read.
+        /// The read's token.
         token: Token,
         /// The leader, if known.
         leader: Option<StoreId>,
     },
-    /// Pin a snapshot (on the first piece) and read a piece for a receiver; answer with
-    /// [`crate::Input::PieceRead`], or [`crate::Input::PieceFailed`] if the history is gone: for
-    /// final data if the tree's floor is above the target, for items if one is at or below both the
-    /// floor and the own applied index. (Items above the own applied index are given with the
-    /// values that the tree still has, wherever the floor is: a replica that adopts them serves no
-    /// reads before the end of the basis.)
+    /// Read one piece of a transfer, pinning a snapshot for the first piece. Respond with
+    /// [`crate::Input::PieceRead`], or with [`crate::Input::PieceFailed`] if the history is gone.
+    ///
+    /// For committed data, the history is gone if the tree's floor is above the target. For single items, it
+    /// is gone if one of them is at or below both the floor and the local applied index. Items above the
+    /// local applied index are sent with whatever values the tree still has, regardless of the floor, because
+    /// a replica that adopts them serves no reads before the end of the basis.
     ReadPiece {
         /// The transfer.
         transfer: TransferId,
-        /// Its receiver.
+        /// The receiver of the transfer.
         to: StoreId,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
-        /// How.
+        /// The kind of transfer.
         way: TransferKind,
-        /// What.
+        /// The data that the receiver requested.
         want: Want,
-        /// Begin behind this place (empty: at the start). Set on the first piece.
+        /// The position after which to start reading, or empty to start at the beginning. Set only for the
+        /// first piece.
         cursor: Arc<[u8]>,
     },
-    /// The transfer is over: unpin.
+    /// The transfer has ended. Release its snapshot.
     EndServing {
         /// The transfer.
         transfer: TransferId,
     },
-    /// Store the data that came with a piece: in the tree at its own versions if final, dropping what is above `ceiling`; else in the
-    /// staging buffer until the [`Record::Adopt`] that names it. Answer with [`crate::Input::Ingested`].
+    /// Store the data that arrived with a piece, and respond with [`crate::Input::Ingested`]. Committed data
+    /// goes into the tree at its original versions, except for entries above `ceiling`, which are dropped.
+    /// Other data stays in the staging buffer until a [`Record::Adopt`] refers to it.
     ///
-    /// *Items and deltas* are added to what the tree has, except what is at or below the tree's
-    /// floor: that is there already.
+    /// *Items and deltas* are added to the tree, except for entries at or below the tree's floor, which it
+    /// already reflects.
     ///
-    /// *Files* are staged until the last piece. Then they replace, in one atomic step, all that the
-    /// tree has at or below the ceiling (what is absent from them is gone); own values above it
-    /// stay, and so do the notes of items above the applied index. The same step sets the tree's
-    /// floor to the ceiling and stores it as the least `gc_floor` (the source may have purged
-    /// tombstones up to there). So the floor is above the applied index until the record that
-    /// follows, perhaps after a restart: until then [`crate::Replica::is_readable`] is false, and
-    /// of items at or below the floor only the notes are stored and retracted.
+    /// *Files* are staged until the last piece arrives. They then atomically replace everything in the tree
+    /// at or below the ceiling, so entries absent from them are gone. Local values above the ceiling are
+    /// kept, as are the notes of items above the applied index. The same step sets the tree's floor to the
+    /// ceiling and stores it as the minimum `gc_floor`, because the source may have purged tombstones up to
+    /// there. The floor is therefore above the applied index until the next record is stored, possibly across
+    /// a restart. Until then, [`crate::Replica::is_readable`] is false, and for items at or below the floor
+    /// only the notes are stored and retracted.
     Ingest {
         /// The transfer.
         transfer: TransferId,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
-        /// How it was read.
+        /// The kind of transfer that the source chose.
         way: TransferKind,
-        /// The ceiling of final data; none: stage it.
+        /// The highest version to store if the data is committed, or `None` if the data must be staged.
         ceiling: Option<OpId>,
     },
-    /// The transfer is void: drop what is staged or half-shipped of it. Nothing of it may land behind this effect, also not from a job that
-    /// is in flight.
+    /// The transfer is cancelled. Drop its staged and partly received data. None of its data may be stored
+    /// after this effect, not even by a job that is already running.
     DropTransfer {
         /// The transfer.
         transfer: TransferId,
     },
-    /// This replica leads. Tell the control plane `led(epoch)`, again and again until it is known there.
+    /// This replica is now the leader. Report `led(epoch)` to the control plane, and retry until it is
+    /// recorded there.
     Lead {
         /// The epoch.
         epoch: Epoch,
     },
-    /// The leader can't be reached: tell the control plane.
+    /// The leader is unreachable. Notify the control plane.
     LeaderMissing {
         /// The epoch.
         epoch: Epoch,
     },
     /// Ask the control plane for a nomination above `above`.
     Ask {
-        /// Why.
+        /// The reason for the request.
         why: Ask,
-        /// The highest epoch known here.
+        /// The highest epoch that this replica knows of.
         above: Epoch,
     },
-    /// Tell the operator.
+    /// Notify the operator.
     Alarm(Alarm),
 }
 
 /// The durability that a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Durability {
-    /// Power loss must not take it: promises, adoptions, and the items of a group of more than one.
+    /// The record must survive a power failure. Used for promises, adoptions, and the items of a group with
+    /// more than one member.
     Synced,
-    /// The shard's own class: items of a group of one.
+    /// The shard's configured durability class. Used for the items of a group of one.
     Class,
-    /// Whenever the next record goes: applied indexes.
+    /// The record may wait to be written with the next one. Used for applied indexes.
     Lazy,
 }
 
-/// The effects of a step, in order; kept by the driver and reused, so that a step allocates nothing.
+/// The effects of a step, in order. The driver reuses the list, so that a step does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     list: Vec<Effect>,
 }
 
 impl Effects {
-    /// An empty list.
+    /// Creates an empty list.
     #[must_use]
     pub fn new() -> Effects {
         Effects::default()
     }
 
-    /// What the steps since the last drain want.
+    /// Returns the effects of all steps since the last drain.
     #[must_use]
     pub fn as_slice(&self) -> &[Effect] {
         &self.list
     }
 
-    /// Takes the effects out, keeping the memory.
+    /// Removes and returns the effects, keeping the allocated memory.
     pub fn drain(&mut self) -> std::vec::Drain<'_, Effect> {
         self.list.drain(..)
     }
@@ -274,7 +288,7 @@ impl Effects {
         self.list.push(Effect::Send { to, lane: Lane::Control, message, after: After::Now });
     }
 
-    /// Adds a committed item, to the range before it where it continues that.
+    /// Reports `op` as committed, extending the preceding `Committed` range if `op` directly follows it.
     pub(crate) fn committed(&mut self, op: OpId) {
         if let Some(Effect::Committed { last, .. }) = self.list.last_mut()
             && op.version() == last.version().wrapping_add(1)

@@ -1,4 +1,4 @@
-//! Changes of epoch: nominations, promises, adoption, and transfers within an epoch.
+//! Epoch changes (nominations, promises and adoption), and catch-up transfers within an epoch.
 
 use crate::adoption::{AdoptionProgress, adopted_message};
 use crate::effect::{Ask, Effect, Effects};
@@ -14,7 +14,7 @@ use crate::transfer::Incoming;
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, ReplicaState, StoreId, TransferId};
 
 impl Replica {
-    /// The control plane names this store the manager of `epoch`.
+    /// Handles the control plane's nomination of this store as the manager of `epoch`.
     pub(crate) fn nominate(&mut self, now: Moment, epoch: Epoch, membership: Membership, out: &mut Effects) {
         let promise = self.own_promise(epoch);
         let acting = match &self.role {
@@ -42,8 +42,8 @@ impl Replica {
         self.role = Role::Manager(Box::new(Manager::begin(&self.core, now, membership, out)));
     }
 
-    /// A recovery has made this replica the only member, so there is no source left. It continues
-    /// with the log that it has adopted, or empty if it has adopted none.
+    /// Ends a rebuild that has no source left, because a recovery has made this replica the only member. The
+    /// replica continues with the log that it has adopted, or with an empty log if it has adopted none.
     fn give_up_rebuilding(&mut self, out: &mut Effects) {
         self.abandon(out);
         if self.core.log.epoch == Epoch::ZERO {
@@ -52,7 +52,7 @@ impl Replica {
         self.core.set_replica_state(ReplicaState::Complete, out);
     }
 
-    /// Promises to follow a higher manager: whatever this replica was, it is no more.
+    /// Promises to follow the manager of a higher epoch, giving up the replica's current role.
     fn follow(&mut self, promise: Promise, out: &mut Effects) {
         if self.holds(Rule::PromiseDeposes) {
             self.depose(out);
@@ -63,7 +63,7 @@ impl Replica {
         self.missing = None;
     }
 
-    /// Gives up what was in flight in a former epoch.
+    /// Cancels the adoption and the catch-up transfer that are in progress, if any.
     pub(crate) fn abandon(&mut self, out: &mut Effects) {
         if let Some(adopting) = self.adopting.take() {
             adopting.abandon(out);
@@ -89,7 +89,8 @@ impl Replica {
         }
     }
 
-    /// Another replica has a higher promise than the epoch in which this one acts.
+    /// Handles a refusal from a replica that has promised a higher epoch than the one that this replica
+    /// manages or leads.
     pub(crate) fn refused(&mut self, now: Moment, epoch: Epoch, promised: Epoch, out: &mut Effects) {
         let acting = match &self.role {
             Role::Manager(manager) => manager.promise.epoch == epoch,
@@ -101,7 +102,7 @@ impl Replica {
         }
     }
 
-    /// The basis is frozen: everyone is asked to adopt, this replica first.
+    /// Asks all members, including this replica, to adopt the basis that has just been frozen.
     pub(crate) fn frozen(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let Some(adopt) = manager.adopt_message() else { return };
@@ -123,7 +124,8 @@ impl Replica {
             self.core.send_behind(from, adopted_message(&self.core), self.core.adopted_record, out);
             return;
         }
-        // The leader's word replaces the manager's: those that could serve the manager's S may be gone by now.
+        // An adopt message from the leader supersedes one from the manager, because the replicas that could
+        // serve the manager's S may be gone by now.
         let leads = |adopt: &Adopt| adopt.basis_epoch == adopt.promise.epoch;
         let goes_on = |adopting: &AdoptionProgress| {
             adopting.adopt.promise == adopt.promise
@@ -137,7 +139,7 @@ impl Replica {
         self.try_adopt(out);
     }
 
-    /// Takes the one atomic step as soon as everything for it is here.
+    /// Performs the adoption if all the data that it needs has arrived.
     fn try_adopt(&mut self, out: &mut Effects) {
         let ready = self.adopting.as_ref().is_some_and(|adopting| adopting.is_ready(&self.core));
         let Some(adopting) = self.adopting.take_if(|_| ready) else { return };
@@ -180,7 +182,8 @@ impl Replica {
         }
     }
 
-    /// A majority is in the epoch, this replica included: every item of the basis is committed.
+    /// Makes the manager the leader. A majority that includes this replica has adopted the epoch, so every
+    /// item of the basis is committed.
     pub(crate) fn lead(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let adopted: Vec<StoreId> = manager.adopted.iter().copied().collect();
@@ -204,7 +207,8 @@ impl Replica {
         self.epoch_leads(epoch, out);
     }
 
-    /// The leader names a target within the epoch: fetch what is final up to it.
+    /// Handles `Resume`: starts fetching the committed data up to the target that the leader chose within the
+    /// epoch.
     pub(crate) fn resume(
         &mut self,
         now: Moment,
@@ -214,7 +218,7 @@ impl Replica {
         out: &mut Effects,
     ) {
         self.epoch_leads(epoch, out);
-        // A target whose history the sources have collected meanwhile gives way to a newer one.
+        // If the sources have garbage-collected the history of the current target, switch to the newer one.
         let outrun = |(incoming, old): &(Incoming, Applied)| incoming.exhausted && upto.op > old.op;
         if self.filling.as_deref().is_some_and(outrun) {
             self.abandon(out);
@@ -247,8 +251,11 @@ impl Replica {
         }
     }
 
-    /// Items of the stream may have closed the gap that is being filled. What is final here may have been collected since: data of an older target
-    /// would bring back a value whose tombstone is gone. And where no source can serve that target any more, nothing else would end the transfer.
+    /// Ends the catch-up transfer if items streamed by the leader have already closed the gap.
+    ///
+    /// Committed data may have been garbage-collected locally since then, so data for the older target could
+    /// resurrect a value whose tombstone is gone. Also, if no source can serve that target any more, nothing
+    /// else would end the transfer.
     pub(crate) fn end_outrun(&mut self, out: &mut Effects) {
         let applied = self.core.log.applied.op;
         if let Some(outrun) = self.filling.take_if(|filling| filling.1.op <= applied) {

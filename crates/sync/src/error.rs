@@ -1,37 +1,38 @@
-//! Why something was not done, in few kinds that a caller acts upon.
+//! Errors and refusals, grouped into the few kinds that callers handle differently.
 
 use thiserror::Error;
 
 /// Result of this crate's fallible functions.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What went wrong, and what to do about it.
+/// An error of the replication core.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Error {
-    /// A member list that no epoch may have.
+    /// The member list is not valid for an epoch.
     #[error("member list refused: {0}")]
     Membership(String),
     /// Epochs or serials have run out.
     #[error("numbers exhausted: {0}")]
     Exhausted(String),
-    /// A rule of the protocol does not hold: a bug or damaged memory. The replica must stop.
+    /// A protocol invariant is violated, because of a bug or memory corruption. The replica must stop.
     #[error("invariant broken: {0}")]
     Invariant(String),
 }
 
-/// Why a proposal or a read was not taken. Every one of these means **surely not executed**: a client library may repeat it by itself.
-/// An unknown outcome is never a refusal; it is [`crate::Outcome::Unknown`].
+/// The reason why a proposal or read was rejected. Every refusal means that the request was **definitely not
+/// executed**, so a client library may retry it automatically. An unknown outcome is never a refusal; it is
+/// [`crate::Outcome::Unknown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// This replica does not lead; the one it follows, if it knows.
+    /// This replica is not the leader. Contains the leader that it follows, if known.
     NotLeader(Option<crate::StoreId>),
-    /// No majority has capacity in its window. [`crate::Effect::Capacity`] follows; past its own
-    /// deadline the driver fails the request.
+    /// No majority has room in its flow-control window. [`crate::Effect::Capacity`] follows when there is
+    /// room again; the driver fails the request if its own deadline passes first.
     Busy,
-    /// The serials of the epoch have run out; the next epoch was asked for.
+    /// The serials of the epoch have run out, and a new epoch has been requested.
     SerialsExhausted,
-    /// The leader settles what is pending before it transfers its leadership.
+    /// The leader is finishing its pending items before it transfers leadership.
     Draining,
-    /// The replica's data is being rebuilt, or being caught up, or too old to answer.
+    /// The replica is rebuilding, is catching up, or has data that is too old to serve the read.
     Unreadable,
 }

@@ -1,4 +1,5 @@
-//! Reads at a follower: asked of the leader, answered here.
+//! Follower reads: the follower asks the leader for the state of the keys, then serves the read from its own
+//! store.
 
 use std::collections::VecDeque;
 
@@ -20,15 +21,15 @@ struct PendingRead {
     answer: Option<ShortList<KeyState>>,
 }
 
-/// Reads that wait at this follower, and what it knows about its own age.
+/// The reads waiting at this follower, and the information needed to bound the staleness of its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FollowerReads {
     waiting: VecDeque<PendingRead>,
-    /// How many were asked in this run.
+    /// The number of read requests sent to the leader since startup.
     asked: u64,
-    /// The last confirmed commit index, and when its question was sent.
+    /// The last confirmed commit index, and the time at which the request for it was sent.
     confirmed: Option<(Moment, OpId)>,
-    /// A confirmed point that the applied index has reached, and when its question was sent.
+    /// The send time of the latest request whose confirmed commit index the applied index has reached.
     fresh: Option<Moment>,
     asked_commit_index: Option<Moment>,
 }
@@ -38,12 +39,13 @@ impl FollowerReads {
         self.waiting.is_empty()
     }
 
-    /// Microseconds by which the applied index may be behind what was committed, none if nothing is known.
+    /// Returns how many microseconds the applied index may lag behind the committed state, or `None` if that
+    /// is unknown.
     pub(crate) fn age_micros(&self, now: Moment) -> Option<u64> {
         self.fresh.map(|sent| now.micros_since(sent))
     }
 
-    /// All reads that wait.
+    /// Removes all waiting reads and returns their tokens.
     pub(crate) fn drain(&mut self) -> Vec<Token> {
         self.waiting.drain(..).map(|asked| asked.token).collect()
     }
@@ -60,7 +62,8 @@ impl FollowerReads {
             out.push(Effect::Refused { token, why: Refusal::Busy });
             return;
         }
-        // Counted on from this run's nonce: an answer to a read of an earlier run in the same epoch may come as late as it likes.
+        // Ids start at the boot nonce, because the reply to a read from before a restart, in the same epoch,
+        // may arrive arbitrarily late.
         let id = core.nonce.wrapping_add(self.asked);
         self.asked += 1;
         let epoch = core.log.epoch;
@@ -93,7 +96,7 @@ impl FollowerReads {
         }
     }
 
-    /// Answers what may be answered by now.
+    /// Releases the waiting reads that can now be served locally.
     pub(crate) fn look(&mut self, core: &Core, out: &mut Effects) {
         self.freshen(core);
         if !core.has_history() {
@@ -129,8 +132,7 @@ impl FollowerReads {
         });
     }
 
-    /// Drops reads that waited too long, or were asked in another epoch; asks for the commit index
-    /// while stale reads are wanted.
+    /// Forwards reads to the leader if they have waited too long or were started in another epoch.
     pub(crate) fn tick(&mut self, core: &Core, now: Moment, leader: Option<StoreId>, out: &mut Effects) {
         self.waiting.retain(|asked| {
             let over = now.micros_since(asked.since) >= core.config.read_wait_micros;
@@ -142,7 +144,7 @@ impl FollowerReads {
         });
     }
 
-    /// Asks for the confirmed commit index, at most once per resend time.
+    /// Asks the leader for its confirmed commit index, at most once per `resend_micros`.
     pub(crate) fn ask_commit_index(&mut self, core: &Core, now: Moment, leader: StoreId, out: &mut Effects) {
         if self.asked_commit_index.is_some_and(|asked| now.micros_since(asked) < core.config.resend_micros) {
             return;
@@ -151,7 +153,8 @@ impl FollowerReads {
         out.send(leader, Message::AskCommitIndex { epoch: core.log.epoch, sent: now });
     }
 
-    /// The member was brought into another epoch: ages are counted anew.
+    /// Forgets the confirmed commit index and the last request for one, after the member has adopted another
+    /// epoch.
     pub(crate) fn new_epoch(&mut self) {
         self.confirmed = None;
         self.asked_commit_index = None;

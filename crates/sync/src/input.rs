@@ -1,4 +1,4 @@
-//! What a driver tells a replica.
+//! Inputs: the events that a driver reports to a replica.
 
 use std::sync::Arc;
 
@@ -8,92 +8,101 @@ use crate::message::{Message, ReadScope};
 use crate::short_list::ShortList;
 use crate::types::{Epoch, OpId, RecordId, StoreId, Token, TransferId};
 
-/// Something that happened. [`crate::Replica::step`] turns it into effects.
+/// An event that [`crate::Replica::step`] turns into effects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// A message arrived, from the store that the connection's handshake named.
+    /// A message arrived from the store that was identified in the connection's handshake.
     Message {
-        /// Who sent it.
+        /// The sender.
         from: StoreId,
-        /// What it says.
+        /// The message.
         message: Message,
     },
-    /// Time passed. Give one every few milliseconds while something is in flight, and whenever [`crate::Replica::is_idle`] is false.
+    /// Time has passed. Send a tick every few milliseconds while anything is in flight, and whenever
+    /// [`crate::Replica::is_idle`] is false.
     Tick,
-    /// Every record up to this one is durable in its class, in the order in which they were handed out.
+    /// Every record up to this one has reached its required durability, in the order of submission.
     Persisted {
         /// The last durable record.
         upto: RecordId,
     },
-    /// Write this (leader).
+    /// Proposes a write. Only the leader accepts it.
     Propose(Proposal),
-    /// The control plane named this store the manager of a new epoch.
+    /// The control plane nominated this store as the manager of a new epoch.
     Nominate {
-        /// The epoch, fresh.
+        /// The new epoch.
         epoch: Epoch,
-        /// Its member lists.
+        /// The epoch's member lists.
         membership: Membership,
     },
-    /// The control plane's list of learners of this shard (leader). They are caught up and fed, and count nowhere.
+    /// The shard's learners according to the control plane (leader only). Learners are caught up and receive
+    /// items, but count in no majority.
     Learners(Members),
-    /// A node pair's connection came up or broke.
+    /// The connection to another node was established or lost.
     Peer {
         /// The other store.
         store: StoreId,
-        /// Whether it can be reached.
+        /// Whether the store is reachable.
         reachable: bool,
     },
-    /// A reply without effects wants out (leader): it was computed from the newest state and rests on these pending items.
+    /// A reply without effects is ready (leader only). It was computed from the newest state, may depend on
+    /// pending items, and must wait for confirmation.
     Read {
-        /// The driver's name for it.
+        /// The driver's token for the read.
         token: Token,
-        /// Pending items that it saw.
+        /// The pending items that the read observed.
         rests_on: ShortList<OpId>,
     },
-    /// A read arrived at a follower: may it be answered here?
+    /// A read arrived at a follower, and the driver asks whether it can be served locally.
     FollowerRead {
-        /// The driver's name for it.
+        /// The driver's token for the read.
         token: Token,
-        /// Which keys.
+        /// The keys that the read accesses.
         what: ReadScope,
-        /// A labelled read takes what is in flight with a label instead of waiting.
+        /// Whether the read is labelled: it reports a write in flight as a label instead of waiting for it.
         labelled: bool,
     },
-    /// The tree's floors: what this replica may serve as items or delta. Tell them whenever they moved (before anything is dropped on their
-    /// account), and once at the start, behind the effects of [`crate::Replica::recover`]: then `floor` is at least the durable applied index,
-    /// because the last transfer may have brought items in part, and `gc_floor` at least the ceiling of the last files taken in.
+    /// The tree's GC watermarks, which limit what this replica may serve as items or as a delta.
+    ///
+    /// Report them whenever they move, before any data is purged as a result. Also report them once at
+    /// startup, after the effects of [`crate::Replica::recover`]. At startup, `floor` must be at least the
+    /// durable applied index, because the last transfer may have brought incomplete items, and `gc_floor`
+    /// must be at least the ceiling of the last ingested files.
     GcWatermarks {
-        /// History below is gone.
+        /// The version below which history has been purged.
         floor: OpId,
-        /// The highest tombstone dropped.
+        /// The version of the highest purged tombstone.
         gc_floor: OpId,
     },
-    /// The driver read a piece that [`crate::Effect::ReadPiece`] asked for; it sends the data beside the [`Message::Piece`] that follows.
+    /// The driver has read a piece that [`crate::Effect::ReadPiece`] requested. It sends the data along with
+    /// the [`Message::Piece`] that follows.
     PieceRead {
         /// The transfer.
         transfer: TransferId,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
-        /// Items of the piece, where it carries whole items.
+        /// The items in the piece, if it carries whole items.
         items: Vec<OpId>,
-        /// Where the piece ends, for a receiver that has to go on elsewhere.
+        /// The position at which the piece ends, so that the receiver can resume at another source.
         cursor: Arc<[u8]>,
-        /// Set on the last piece: the doubtful items whose values the pinned snapshot has.
+        /// Set on the last piece: the receiver's `doubtful` items whose values are in the pinned snapshot.
         end: Option<Vec<OpId>>,
     },
-    /// The driver could not read what was asked (history gone, disk error): another source must serve it.
+    /// The driver could not read the piece because the history is gone or the disk failed. Another source
+    /// must serve the transfer.
     PieceFailed {
         /// The transfer.
         transfer: TransferId,
     },
-    /// A piece of [`crate::Effect::Ingest`] is durable (staged pieces: in the buffer).
+    /// The piece of an [`crate::Effect::Ingest`] is durable or, if it was to be staged, is in the staging
+    /// buffer.
     Ingested {
         /// The transfer.
         transfer: TransferId,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
     },
-    /// Storage or operator wants this replica to stop leading.
+    /// The storage engine or an operator asks this replica to give up leadership.
     StepDown(StepDown),
 }
 
@@ -105,8 +114,9 @@ pub enum StepDown {
     Poisoned,
     /// The disk is full.
     DiskFull,
-    /// The own fsync is slow against the others'.
+    /// This node's fsync is slow compared with that of the other members.
     SlowDisk,
-    /// An operator drains the node: proposals stop, what is pending settles, then the leadership transfer is asked for.
+    /// An operator is draining the node. The leader stops accepting proposals, waits for pending items to
+    /// commit, and then requests a leadership transfer.
     Drain,
 }

@@ -1,4 +1,5 @@
-//! What always holds of one replica, as named code: run after every step in debug builds, by the simulator and by the models.
+//! The named invariants of a single replica. They are checked after every step in debug builds, by the
+//! simulator and by the models.
 
 use crate::error::{Error, Result};
 use crate::log::{COMMITTED, HELD};
@@ -49,7 +50,7 @@ fn leader_has_pending(replica: &Replica) -> bool {
     })
 }
 
-/// Looks at both ends only: the range may be a full window, and this runs after every step.
+/// Checks only the two ends of the range, because it may span a full window and this runs after every step.
 fn held_at_ends(first: u64, last: u64, held: impl Fn(u64) -> bool) -> bool {
     first > last || (held(first) && held(last))
 }
@@ -76,7 +77,8 @@ impl Replica {
     /// Checks every invariant.
     ///
     /// # Errors
-    /// [`Error::Invariant`] names the one that does not hold: a bug or damaged memory; the driver stops the replica.
+    /// Returns [`Error::Invariant`] with the name of the violated invariant. This indicates a bug or memory
+    /// corruption, and the driver stops the replica.
     pub fn check(&self) -> Result<()> {
         for (name, holds) in INVARIANTS {
             if !holds(self) {
@@ -86,8 +88,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Stops a debug build at the first broken invariant. A replica with a rule switched off
-    /// continues: its harm must show in the group.
+    /// Panics on the first violated invariant in a debug build. A replica with a disabled rule is not
+    /// checked, because the test must observe the damage at the level of the group.
     #[cfg(debug_assertions)]
     pub(crate) fn debug_check(&self) {
         #[cfg(feature = "mutations")]

@@ -1,14 +1,14 @@
-//! One write transaction as the log knows it: names, no values.
+//! Items: the log's description of a write transaction, which identifies its keys but contains no values.
 
 use crate::short_list::ShortList;
 use crate::types::{Digest, KeyHash, OpId};
 
-/// What an item writes.
+/// The keys that an item writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Keys {
-    /// Every key of the shard (a clear): the item counts as pending for all of them.
+    /// Every key of the shard (a clear). The item counts as a pending write for all of them.
     All,
-    /// These keys; none for an item that carries only the time.
+    /// The listed keys. The list is empty for an item that only advances the shard's time.
     Of(ShortList<KeyHash>),
 }
 
@@ -22,29 +22,33 @@ impl Default for Keys {
 /// driver finds them by the op id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Item {
-    /// The item's name for ever.
+    /// The item's permanent, unique id.
     pub op: OpId,
-    /// The shard's time in milliseconds. Along the log, over epochs too, it falls only where a clock had been wrong ([`crate::Config::time_lead_ms`]).
+    /// The shard's time in milliseconds. It decreases along the log, within or across epochs, only if a clock
+    /// was wrong (see [`crate::Config::time_lead_ms`]).
     pub time: u64,
-    /// Digest of the values, computed by each member over what it stores.
+    /// The digest of the values, which each member computes over the data that it stores.
     pub digest: Digest,
-    /// What it writes.
+    /// The keys that the item writes.
     pub keys: Keys,
-    /// Items that were pending when this one was evaluated on top of them: it is committed only if they are.
+    /// The items that were pending when this one was evaluated on top of them. This item commits only if they
+    /// do.
     pub reads: ShortList<OpId>,
 }
 
-/// What the driver asks the leader to write. It becomes an [`Item`] under the next op id ([`crate::Replica::next_op`]).
+/// A write that the driver submits to the leader. It becomes an [`Item`] with the next op id
+/// ([`crate::Replica::next_op`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The driver's name for it.
+    /// The driver's token for the proposal.
     pub token: crate::types::Token,
-    /// The wall clock of the leader in milliseconds, from which the item gets its time.
+    /// The leader's wall clock in milliseconds, from which the item's time is derived.
     pub time: u64,
-    /// Digest of the values at the next op id.
+    /// The digest of the values, computed with the next op id.
     pub digest: Digest,
-    /// What it writes.
+    /// The keys that the proposal writes.
     pub keys: Keys,
-    /// Pending items that it rests on: the session's last item, the last writer of a key that it read.
+    /// The pending items that the proposal depends on: the session's last item, and the last writer of each
+    /// key that it read.
     pub reads: ShortList<OpId>,
 }

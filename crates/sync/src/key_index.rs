@@ -1,4 +1,4 @@
-//! Which item last wrote a key, for the items in the leader's memory.
+//! An index from key hash to the last item that wrote the key, covering the items in the leader's memory.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -7,7 +7,7 @@ use crate::item::Keys;
 use crate::message::KeyState;
 use crate::types::{KeyHash, OpId};
 
-/// Key hashes are hashes already.
+/// A minimal hasher, which suffices because the map's keys are already hashes.
 #[derive(Clone, Debug, Default)]
 struct AsIs(u64);
 
@@ -23,7 +23,7 @@ impl Hasher for AsIs {
     }
 
     fn write_u64(&mut self, value: u64) {
-        // Drivers may use small numbers in tests: spread them over the table's bits.
+        // Tests may use small numbers as key hashes, so spread them over all bits.
         self.0 = value.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     }
 }
@@ -85,7 +85,8 @@ impl KeyIndex {
         }
     }
 
-    /// Drops a committed item that leaves memory; what a later one wrote stays.
+    /// Removes the entries of a committed item that is evicted from memory, except for keys that a later item
+    /// wrote.
     pub(crate) fn forget(&mut self, keys: &Keys, op: OpId) {
         let Keys::Of(keys) = keys else { return };
         for key in keys.as_slice() {
@@ -99,7 +100,7 @@ impl KeyIndex {
         }
     }
 
-    /// What is known of a key above a follower's applied index.
+    /// Returns the last committed and pending writes of `key` above a follower's applied index.
     pub(crate) fn state(&self, key: KeyHash, applied: OpId) -> KeyState {
         let writers = self.keys.get(&key).copied().unwrap_or_default().merged(self.all);
         let above = |op: OpId| if op > applied { op } else { OpId::ZERO };

@@ -1,20 +1,25 @@
 //! Sync: the replication core of Kvorum's strong namespaces, without I/O.
 //!
-//! A [`Replica`] is one member of one shard's group. It has no clock, socket, file, thread or randomness: a driver gives it
-//! [`Input`]s and the moment, and carries out the [`Effect`]s that come back. The protocol is described in `docs/strong.md`.
+//! A [`Replica`] is one member of one shard's group. It uses no clock, socket, file, thread or randomness: a
+//! driver passes it [`Input`]s and the current time, and performs the [`Effect`]s that it returns. The
+//! protocol is described in `docs/strong.md`.
 //!
-//! # What the driver promises
+//! # Requirements on the driver
 //!
-//! - **One store, one id.** [`StoreId`] is random and made with the store's folder; a wiped disk gets another one.
-//! - **Boot nonce.** Drawn at every start; no two runs of a store share one.
-//! - **Records.** Each [`Record`] of [`Effect::Persist`] is stored atomically and in the order given, and [`Input::Persisted`] says up to where
-//!   they are durable. After a crash any suffix of the records not reported durable may be missing, and only a suffix.
-//! - **Conditions.** An effect with [`After::Durable`] is carried out when that record is durable, or never.
-//! - **Values.** The core names items and never sees a value. With [`Record::Item`] and [`Message::Write`] the driver carries the values of the
-//!   proposal or of the message that came in; when a write is repeated later it reads them from the tree at `version = op`. With
-//!   [`Record::Adopt`] it puts the values that [`Effect::Ingest`] staged.
-//! - **Restart.** [`Replica::recover`] takes the [`Durable`] state as the records left it; nothing else survives.
-//! - **Time.** `now` is monotonic and counts suspension.
+//! - **One store, one id.** A [`StoreId`] is random and is created with the store's directory. A wiped disk
+//!   gets a new one.
+//! - **Boot nonce.** A new nonce is drawn at every start, so no two runs of a store share one.
+//! - **Records.** Each [`Record`] of [`Effect::Persist`] is stored atomically and in the order given, and
+//!   [`Input::Persisted`] reports the last durable one. After a crash, only a suffix of the records not yet
+//!   reported durable may be missing.
+//! - **Conditions.** An effect with [`After::Durable`] is performed once that record is durable, or never.
+//! - **Values.** The core refers to items by op id and never sees a value. For [`Record::Item`] and
+//!   [`Message::Write`], the driver supplies the values of the proposal or of the incoming message. When a
+//!   write is resent later, it reads them from the tree at `version = op`. For [`Record::Adopt`], it stores
+//!   the values that [`Effect::Ingest`] staged.
+//! - **Restart.** [`Replica::recover`] takes the [`Durable`] state that the records produced. Nothing else
+//!   survives a restart.
+//! - **Time.** `now` is monotonic and includes the time during which the machine was suspended.
 #![forbid(unsafe_code)]
 
 mod adoption;

@@ -1,4 +1,5 @@
-//! A member's view of the log: the applied index, what it holds above it, and how far that is durable without a gap.
+//! A member's in-memory log: the applied index, the items above it, and the end of their gap-free durable
+//! prefix.
 //!
 //! ```text
 //!      … final …   applied index   items of former epochs     basis_end   1   2   ·   4   5   ·   7     serials of `epoch`
@@ -16,16 +17,17 @@ pub(crate) const HELD: u8 = 1;
 pub(crate) const DURABLE: u8 = 2;
 pub(crate) const COMMITTED: u8 = 4;
 
-/// One serial of the adopted epoch.
+/// The state of one serial of the adopted epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Slot {
     pub(crate) item: Item,
     /// Bit mask of the members that have the item durably (leader only).
     pub(crate) acks: u32,
     pub(crate) flags: u8,
-    /// Head of the list of reads that wait for this item: an index + 1 into the leader's slab.
+    /// The head of the list of reads waiting for this item, as an index + 1 into the leader's slab.
     pub(crate) reads: u32,
-    /// Head of the list of items that wait for this one to commit (serials; 0 ends it), and this item's place in such a list.
+    /// The serial at the head of the list of items waiting for this one to commit; 0 ends the list.
+    /// `next_waiter` links this item into another item's list.
     pub(crate) first_waiter: u64,
     pub(crate) next_waiter: u64,
 }
@@ -41,9 +43,9 @@ pub(crate) struct Log {
     pub(crate) applied: Applied,
     pub(crate) epoch: Epoch,
     pub(crate) basis_end: OpId,
-    /// Items of former epochs above the applied index, by op id.
+    /// The items of earlier epochs above the applied index, sorted by op id.
     older: VecDeque<Item>,
-    /// Whether the adoption that put `older` is durable.
+    /// Whether the adoption record that stored `older` is durable.
     pub(crate) settled: bool,
     ring: VecDeque<Slot>,
     base: u64,
@@ -74,7 +76,8 @@ impl Log {
         log
     }
 
-    /// The state after an adoption: everything up to the applied index final, `items` above it (former epochs, or none).
+    /// Creates the log after an adoption. Everything up to `applied` is committed, and `items` holds the
+    /// items of earlier epochs above it, if any.
     pub(crate) fn adopted(applied: Applied, epoch: Epoch, basis_end: OpId, items: Vec<Item>) -> Log {
         let mut log = Log {
             applied,
@@ -101,7 +104,7 @@ impl Log {
         self.base
     }
 
-    /// The last serial with a place in the ring, held or not.
+    /// Returns the last serial that has a slot in the ring, whether or not its item is present.
     pub(crate) fn head(&self) -> u64 {
         self.base + self.ring.len() as u64
     }
@@ -110,7 +113,7 @@ impl Log {
         self.ring.len()
     }
 
-    /// Serials 1 to this one are all durable here.
+    /// Returns the highest serial up to which all items of the epoch are durable locally.
     pub(crate) fn durable_serial(&self) -> u64 {
         self.durable
     }
@@ -123,7 +126,8 @@ impl Log {
         self.ring.get_mut(usize::try_from(serial.checked_sub(self.base + 1)?).ok()?)
     }
 
-    /// Puts an item of the epoch into its place. The caller bounds how far ahead of the base that may be.
+    /// Puts an item of the adopted epoch into its slot. The caller must limit how far the serial is ahead of
+    /// `base`.
     pub(crate) fn hold(&mut self, item: Item) {
         let serial = item.op.serial();
         if serial <= self.base {
@@ -142,7 +146,7 @@ impl Log {
         }
     }
 
-    /// Keeps an item of an epoch that was not adopted: only a replica with a rule switched off gets here.
+    /// Keeps an item of an epoch that has not been adopted. Reachable only when a protocol rule is disabled.
     pub(crate) fn hold_foreign(&mut self, item: Item) {
         self.older.push_back(item);
     }
@@ -156,7 +160,7 @@ impl Log {
         }
     }
 
-    /// The end of the durable prefix that has no gap.
+    /// Returns the last op id of the gap-free durable prefix.
     pub(crate) fn prefix_end(&self) -> OpId {
         if !self.settled {
             self.applied.op
@@ -167,7 +171,7 @@ impl Log {
         }
     }
 
-    /// Whether the item is held above the applied index.
+    /// Returns whether the item is in the tail, above the applied index.
     pub(crate) fn has_in_tail(&self, op: OpId) -> bool {
         if op <= self.applied.op {
             return false;
@@ -178,12 +182,12 @@ impl Log {
         self.older.binary_search_by_key(&op, |item| item.op).is_ok()
     }
 
-    /// Whether the item is here: final, or held above the applied index.
+    /// Returns whether the item is at or below the applied index, or in the tail.
     pub(crate) fn has(&self, op: OpId) -> bool {
         op <= self.applied.op || self.has_in_tail(op)
     }
 
-    /// Everything held above the applied index, by op id.
+    /// Returns all items above the applied index, sorted by op id.
     pub(crate) fn tail(&self) -> Vec<Item> {
         let mut tail: Vec<Item> =
             self.older.iter().filter(|item| item.op > self.applied.op).cloned().collect();
@@ -192,7 +196,7 @@ impl Log {
         tail
     }
 
-    /// Durable serials of the epoch above `base`, as ranges.
+    /// Returns the durable serials of the adopted epoch as inclusive ranges.
     pub(crate) fn durable_ranges(&self) -> Vec<(u64, u64)> {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         if self.durable > 0 {
@@ -209,20 +213,22 @@ impl Log {
         ranges
     }
 
-    /// The time of the newest item here. Not the latest one: that of a leader whose clock was wrong would stay for ever.
+    /// Returns the time of the last item in the log. This is deliberately not the maximum time, which would
+    /// preserve the time of a leader with a wrong clock forever.
     pub(crate) fn newest_time(&self) -> u64 {
-        // A hole has no op id.
+        // An empty slot has op id zero, so this filter skips it.
         let above = |item: &&Item| item.op > self.applied.op;
         let own = self.ring.iter().rev().map(|slot| &slot.item).find(above);
         own.or_else(|| self.older.back().filter(above)).map_or(self.applied.time, |item| item.time)
     }
 
-    /// The digest of everything up to the end of the basis.
+    /// Returns the digest of all items up to the end of the basis.
     pub(crate) fn basis_digest(&self) -> Digest {
         self.older.iter().fold(self.applied.digest, |digest, item| digest.with(item.digest))
     }
 
-    /// Moves the applied index to the end of the last item ≤ `target`, calling `passed` at each item. The caller says that all of them are final.
+    /// Advances the applied index to the last item at or below `target`, calling `passed` for each item. The
+    /// caller guarantees that all these items are committed.
     pub(crate) fn advance(&mut self, target: OpId, mut passed: impl FnMut(Applied)) -> bool {
         let before = self.applied.op;
         while let Some(item) = self.older.front() {
@@ -239,7 +245,8 @@ impl Log {
                 serial += 1;
                 let Some(slot) = self.slot(serial) else { break };
                 let next = after(self.applied, &slot.item);
-                // A hole (which only a broken rule lets pass) still moves the applied index.
+                // The applied index also advances over a gap, which can happen only when a protocol rule is
+                // disabled.
                 self.applied = Applied { op: OpId::new(self.epoch, serial), ..next };
                 passed(self.applied);
             }
@@ -247,7 +254,8 @@ impl Log {
         self.applied.op != before
     }
 
-    /// Everything up to `applied`, of the adopted epoch, has arrived by other ways.
+    /// Sets the applied index to `applied` after a transfer within the adopted epoch has delivered everything
+    /// up to it.
     pub(crate) fn install(&mut self, applied: Applied) {
         if applied.op <= self.applied.op {
             return;
@@ -266,12 +274,12 @@ impl Log {
         }
     }
 
-    /// Drops serials up to this one.
+    /// Drops the slots up to and including serial `upto`.
     pub(crate) fn trim(&mut self, upto: u64) {
         while self.base < upto && self.pop().is_some() {}
     }
 
-    /// Drops the lowest serial.
+    /// Removes and returns the slot with the lowest serial.
     pub(crate) fn pop(&mut self) -> Option<Slot> {
         let slot = self.ring.pop_front()?;
         self.base += 1;

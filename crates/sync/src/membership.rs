@@ -1,21 +1,22 @@
-//! Who counts: member lists, majorities, and the control plane's register of nominations.
+//! Member lists, majorities, and the control plane's register of nominations.
 
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::types::{Epoch, StoreId};
 
-/// Members of a group, learners included: a bit of an acknowledgement mask each.
+/// The maximum number of members in a group, including learners. Each takes one bit of an acknowledgement
+/// mask.
 pub const MEMBERS_MAX: usize = 32;
 
-/// A list of members: sorted, without repetition.
+/// A sorted list of members without duplicates.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(from = "Vec<StoreId>", into = "Vec<StoreId>"))]
 pub struct Members(Arc<[StoreId]>);
 
 impl Members {
-    /// A list of members; order and repetition do not matter.
+    /// Creates a list from `members`, which may be unsorted and contain duplicates.
     #[must_use]
     pub fn of(members: &[StoreId]) -> Members {
         let mut list = members.to_vec();
@@ -24,25 +25,25 @@ impl Members {
         Members(list.into())
     }
 
-    /// The members, sorted.
+    /// Returns the members in sorted order.
     #[must_use]
     pub fn as_slice(&self) -> &[StoreId] {
         &self.0
     }
 
-    /// Whether the list names this store.
+    /// Returns whether the list contains `store`.
     #[must_use]
     pub fn contains(&self, store: StoreId) -> bool {
         self.0.binary_search(&store).is_ok()
     }
 
-    /// How many make a majority.
+    /// Returns the number of members that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }
 
-    /// Whether the named stores hold a majority of the list.
+    /// Returns whether `stores` includes a majority of the list.
     #[must_use]
     pub fn is_majority(&self, stores: impl IntoIterator<Item = StoreId>) -> bool {
         let mut mask = 0_u64;
@@ -54,7 +55,7 @@ impl Members {
         mask.count_ones() as usize >= self.majority()
     }
 
-    /// How many members are in exactly one of the two lists.
+    /// Returns the number of members that are in exactly one of the two lists.
     #[must_use]
     pub fn difference(&self, other: &Members) -> usize {
         let only = |a: &Members, b: &Members| a.0.iter().filter(|store| !b.contains(**store)).count();
@@ -74,33 +75,35 @@ impl From<Members> for Vec<StoreId> {
     }
 }
 
-/// The member lists of one epoch: tails are gathered from a majority of `old`, led is with a majority of `new`.
+/// The member lists of one epoch. The manager gathers tails from a majority of `old`, and leads with a
+/// majority of `new`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Membership {
-    /// Whose tails count.
+    /// The members whose tails count for the basis.
     pub old: Members,
-    /// Whose acknowledgements count; differs from `old` by one member at most.
+    /// The members whose acknowledgements count. Differs from `old` by at most one member.
     pub new: Members,
 }
 
 impl Membership {
-    /// An epoch without a change of members.
+    /// Returns the lists for an epoch that does not change the members.
     #[must_use]
     pub fn steady(members: &[StoreId]) -> Membership {
         let members = Members::of(members);
         Membership { old: members.clone(), new: members }
     }
 
-    /// All stores of both lists, sorted.
+    /// Returns the sorted union of both lists.
     #[must_use]
     pub fn everyone(&self) -> Vec<StoreId> {
         Members::of(&[self.old.as_slice(), self.new.as_slice()].concat()).as_slice().to_vec()
     }
 }
 
-/// What the control plane holds of one shard. The rule that keeps two quick membership changes from losing each other's majority
-/// lives here: only the shard's **last** nomination can make its list the current one.
+/// The control plane's state for one shard. Only the shard's **last** nomination can make its member list the
+/// current one. This rule prevents two membership changes in quick succession from producing majorities that
+/// do not overlap.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Register {
@@ -110,29 +113,29 @@ pub struct Register {
 }
 
 impl Register {
-    /// A new shard with its first members, before any epoch.
+    /// Creates the register of a new shard with its initial members and no epoch.
     #[must_use]
     pub fn new(members: Members) -> Register {
         Register { current: members, last: None, epoch: Epoch::ZERO }
     }
 
-    /// The members that the next epoch gathers from.
+    /// Returns the members from which the next epoch gathers its basis.
     #[must_use]
     pub fn current(&self) -> &Members {
         &self.current
     }
 
-    /// The last epoch given out.
+    /// Returns the last epoch issued.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Gives out the next epoch, above `above` as well, with the member lists that it holds for.
+    /// Issues a new epoch, higher than both the last one and `above`, and returns it with its member lists.
     ///
     /// # Errors
-    /// [`Error::Membership`] when `new` is empty, too long, or differs from the current list by more than one;
-    /// [`Error::Exhausted`] when there is no epoch left.
+    /// Returns [`Error::Membership`] if `new` is empty, is too long, or differs from the current list by more
+    /// than one member, and [`Error::Exhausted`] if no epoch is left.
     pub fn nominate(&mut self, above: Epoch, new: Members) -> Result<(Epoch, Membership)> {
         if new.as_slice().is_empty() || new.as_slice().len() > MEMBERS_MAX {
             return Err(Error::Membership(format!(
@@ -154,7 +157,8 @@ impl Register {
         Ok((epoch, Membership { old: self.current.clone(), new }))
     }
 
-    /// A manager reports that it leads. Accepted only for the last nomination; until then the old members stay the old ones.
+    /// Records that the manager of `epoch` has become leader, which makes its member list the current one.
+    /// Returns false and changes nothing unless `epoch` is the last nomination.
     pub fn led(&mut self, epoch: Epoch) -> bool {
         match &self.last {
             Some((last, new)) if *last == epoch => {

@@ -1,4 +1,4 @@
-//! What replicas say to each other. Any message may be lost, repeated, delayed or overtaken; none needs an order.
+//! The messages between replicas. Any message may be lost, duplicated, delayed or reordered.
 
 use std::sync::Arc;
 
@@ -9,44 +9,46 @@ use crate::types::{
     Applied, Digest, Epoch, KeyHash, Moment, OpId, Promise, ReplicaState, StoreId, TransferId,
 };
 
-/// A message between two replicas of one shard. Rare large ones are boxed, so that the frequent ones stay small.
+/// A message between two replicas of one shard. Large, rare variants are boxed to keep the frequent ones
+/// small.
 ///
-/// The driver carries values beside two of them: with [`Message::Write`] the item's keys and values, with [`Message::Piece`] what the
-/// source's driver read for that piece.
+/// The driver attaches data to two of them: the item's keys and values to [`Message::Write`], and the data
+/// that the source's driver read to [`Message::Piece`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// Manager → member: promise to follow this epoch, and tell your tail.
+    /// Manager → member: requests a promise for this epoch, and the member's log tail.
     Gather(Box<Gather>),
-    /// Member → manager: promised, durably.
+    /// Member → manager: reports a durable promise, with the member's log tail.
     Promised(Box<Promised>),
-    /// Member → manager or leader: a higher epoch (or another manager of this one) has my promise.
+    /// Member → manager or leader: the member has promised a higher epoch, or another manager of the same
+    /// epoch.
     Refused {
         /// The epoch that was refused.
         epoch: Epoch,
-        /// The epoch promised.
+        /// The epoch that the member has promised.
         promised: Epoch,
     },
-    /// Manager or leader → member: become part of this epoch.
+    /// Manager or leader → member: asks the member to adopt this epoch.
     Adopt(Box<Adopt>),
-    /// Member → manager or leader: I have adopted the epoch, durably.
+    /// Member → manager or leader: the member has durably adopted the epoch.
     Adopted {
         /// The epoch.
         epoch: Epoch,
         /// The member's applied index.
         applied: OpId,
-        /// Whether it counts.
+        /// Whether the member counts in majorities.
         replica_state: ReplicaState,
     },
-    /// Leader → follower: store this item. The commit index travels along.
+    /// Leader → follower: asks the follower to store an item. Also carries the commit index.
     Write {
         /// The epoch.
         epoch: Epoch,
-        /// The item; its values travel beside the message.
+        /// The item. The driver sends its values along with the message.
         item: Item,
         /// Every item up to here is committed.
         commit_index: OpId,
     },
-    /// Follower → leader: these serials of the epoch are durable here.
+    /// Follower → leader: acknowledges that a range of serials is durable on the follower.
     Ack {
         /// The epoch.
         epoch: Epoch,
@@ -65,19 +67,20 @@ pub enum Message {
         commit_index: OpId,
         /// The leader's digest at `commit_index`.
         digest: Digest,
-        /// The leader's last serial: what the follower lacks up to it is on its way or lost.
+        /// The leader's last serial. Any item up to it that the follower lacks is in flight or lost.
         head: u64,
     },
-    /// Follower → leader: my applied index was at exactly this commit index, and my digest was this.
+    /// Follower → leader: reports the follower's digest at the moment when its applied index equalled this
+    /// commit index.
     Reached {
         /// The epoch.
         epoch: Epoch,
-        /// The point.
+        /// The commit index that the follower reached.
         commit_index: OpId,
-        /// The follower's digest there.
+        /// The follower's digest at `commit_index`.
         digest: Digest,
     },
-    /// Follower → leader: I lack these serials.
+    /// Follower → leader: requests a range of serials that the follower lacks.
     Missing {
         /// The epoch.
         epoch: Epoch,
@@ -86,75 +89,78 @@ pub enum Message {
         /// Last serial.
         last: u64,
     },
-    /// Leader → member that was connected anew: I lead; say what you hold.
+    /// Leader → newly connected member: announces the leader and requests a `Hello`.
     Announce {
         /// The epoch and its manager.
         promise: Promise,
     },
-    /// Member → leader: what I hold. It replaces the leader's idea of it.
+    /// Member → leader: reports what the member stores. This replaces what the leader assumed.
     Hello(Box<Hello>),
-    /// Leader → follower of its epoch: fetch what is final up to here; later items come to you as writes.
+    /// Leader → follower in its epoch: asks the follower to fetch the committed data up to a target. Later
+    /// items arrive as writes.
     Resume {
         /// The epoch.
         epoch: Epoch,
-        /// The target, with the leader's digest and time there.
+        /// The target, with the leader's digest and time at that op id.
         upto: Applied,
-        /// The replicas that can serve it, best first.
+        /// The replicas that can serve the transfer, in order of preference.
         sources: ShortList<StoreId>,
     },
-    /// Receiver → source: begin or go on with a transfer.
+    /// Receiver → source: starts or continues a transfer.
     Fetch(Box<Fetch>),
-    /// Source → receiver: one piece; its data travels beside the message.
+    /// Source → receiver: one piece of a transfer. The driver sends its data along with the message.
     Piece(Box<Piece>),
-    /// Source → receiver: I can't serve that; ask another.
+    /// Source → receiver: the source cannot serve the transfer, so the receiver should try another one.
     CannotServe {
         /// The transfer.
         transfer: TransferId,
     },
-    /// The source has the request, and is still reading the next piece.
+    /// Source → receiver: the source has received the request and is still reading the next piece.
     Preparing {
         /// The transfer.
         transfer: TransferId,
     },
-    /// Leader → member: do you still follow me? Numbered, so that a late answer counts for its own round only.
+    /// Leader → member: asks whether the member still follows this leader. Rounds are numbered, so that a
+    /// late reply counts only for its own round.
     Ping {
         /// The epoch.
         epoch: Epoch,
         /// The round.
         round: u64,
     },
-    /// Member → leader: yes.
+    /// Member → leader: confirms that the member still follows this leader.
     Pong {
         /// The epoch.
         epoch: Epoch,
         /// The round.
         round: u64,
     },
-    /// Follower → leader: what may I answer for these keys?
+    /// Follower → leader: requests the state of some keys, so that the follower can serve a read.
     AskRead(Box<AskRead>),
-    /// Leader → follower: this.
+    /// Leader → follower: the reply to `AskRead`.
     ReadAnswer(Box<ReadAnswer>),
-    /// Follower → leader: what is the commit index? (for the age of stale reads)
+    /// Follower → leader: requests the commit index, to determine the age of stale reads.
     AskCommitIndex {
         /// The epoch.
         epoch: Epoch,
-        /// The follower's own time of sending.
+        /// The time of sending, on the follower's clock.
         sent: Moment,
     },
-    /// Leader → follower, confirmed by a quorum round started after the question arrived.
+    /// Leader → follower: the reply to `AskCommitIndex`, confirmed by a quorum round that started after the
+    /// request arrived.
     CommitIndexAt {
         /// The epoch.
         epoch: Epoch,
-        /// The question's time of sending, as the follower wrote it.
+        /// The `sent` value of the request.
         sent: Moment,
-        /// The highest committed op.
+        /// The highest committed op id.
         committed: OpId,
     },
-    /// Leader → member: your digest is the odd one against a majority. Rebuild.
+    /// Leader → member: the member's digest differs from that of a majority, so it must rebuild.
     Quarantine {
         /// The epoch.
         epoch: Epoch,
-        /// Where the digests differed.
+        /// The commit index at which the digests differed.
         commit_index: OpId,
     },
 }
@@ -162,7 +168,7 @@ pub enum Message {
 /// See [`Message::Gather`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Gather {
-    /// What to promise.
+    /// The promise that the manager requests.
     pub promise: Promise,
     /// The epoch's member lists.
     pub membership: Membership,
@@ -171,35 +177,38 @@ pub struct Gather {
 /// See [`Message::Promised`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Promised {
-    /// What was promised.
+    /// The promise that the member made.
     pub promise: Promise,
     /// The last epoch that the member adopted.
     pub epoch: Epoch,
-    /// Its applied index.
+    /// The member's applied index.
     pub applied: Applied,
-    /// Its items above the applied index, by op id; holes are allowed.
+    /// The member's items above the applied index, sorted by op id. There may be gaps.
     pub tail: Vec<Item>,
-    /// Whether it counts.
+    /// Whether the member counts in majorities.
     pub replica_state: ReplicaState,
 }
 
 /// See [`Message::Adopt`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Adopt {
-    /// The epoch; a member that was not gathered makes the promise together with the adoption.
+    /// The promise for the epoch. A member that took no part in the gather makes this promise as part of the
+    /// adoption.
     pub promise: Promise,
-    /// The highest epoch among the gathered: its members' own items up to S are final by their position. A leader that brings in a late
-    /// member names its own epoch here, because its S may lie above items that it skipped.
+    /// The highest epoch among the gathered replicas. For members in that epoch, all local items up to S are
+    /// committed by their position. A leader that brings in a late member sends its own epoch instead,
+    /// because its S may lie above items that it skipped.
     pub basis_epoch: Epoch,
-    /// S: everything up to here is final.
+    /// S, the applied index that the epoch starts from. Everything up to it is committed.
     pub applied: Applied,
-    /// T: the basis' items above S, by op id, each with the members that had it.
+    /// T, the items of the basis above S, sorted by op id, each with the members that had it.
     pub basis: Vec<BasisItem>,
-    /// The last op of the basis, or S where that is higher.
+    /// The last op id of the basis, or S if that is higher.
     pub basis_end: OpId,
-    /// The replicas that can serve what is final up to S, best first.
+    /// The replicas that can serve the committed data up to S, in order of preference.
     pub sources: ShortList<StoreId>,
-    /// The leader's highest op now: a member being rebuilt counts once it has passed it.
+    /// The leader's current highest op id. A rebuilding member counts in majorities again once it has reached
+    /// this op id.
     pub head: OpId,
 }
 
@@ -208,24 +217,24 @@ pub struct Adopt {
 pub struct BasisItem {
     /// The item.
     pub item: Item,
-    /// Who had it.
+    /// The gathered members that had the item.
     pub holders: ShortList<StoreId>,
-    /// On all of the sync quorum; else it was interrupted.
+    /// Whether all gathered members had the item. Otherwise the item is *interrupted*.
     pub completed: bool,
 }
 
 /// See [`Message::Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Hello {
-    /// The epoch promised.
+    /// The epoch that the member has promised.
     pub promised: Epoch,
-    /// The epoch adopted.
+    /// The epoch that the member has adopted.
     pub epoch: Epoch,
     /// The applied index.
     pub applied: OpId,
     /// Durable serials of the adopted epoch, as ranges.
     pub held: Vec<(u64, u64)>,
-    /// Whether it counts.
+    /// Whether the member counts in majorities.
     pub replica_state: ReplicaState,
 }
 
@@ -234,30 +243,32 @@ pub struct Hello {
 pub struct Fetch {
     /// The transfer.
     pub transfer: TransferId,
-    /// The receiver's epoch; pieces of another one are dropped.
+    /// The receiver's epoch. The receiver drops pieces of any other epoch.
     pub epoch: Epoch,
-    /// What is wanted.
+    /// The requested data.
     pub want: Want,
-    /// The first piece not yet taken.
+    /// The number of the first piece that the receiver has not accepted yet.
     pub next: u64,
     /// Pieces below this number may be sent.
     pub credit: u64,
-    /// Where the last piece taken ended, in the words of the source's driver: a source that does not know the transfer begins behind it.
+    /// The position at which the last accepted piece ended, as encoded by the source's driver. A source that
+    /// does not know the transfer starts after this position.
     pub cursor: Arc<[u8]>,
 }
 
-/// What a transfer carries.
+/// The data requested in a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Want {
-    /// These items with their values (for the staging buffer).
+    /// The listed items with their values, for the staging buffer.
     Items(Vec<OpId>),
-    /// What is final above `since`, up to `upto`.
+    /// The committed data above `since`, up to and including `upto`.
     Final {
-        /// What the receiver holds without a gap.
+        /// The op id up to which the receiver has all items.
         since: OpId,
         /// The target.
         upto: OpId,
-        /// The receiver's own items up to `upto` whose fate it does not know; the source confirms those that its tree has.
+        /// The receiver's items up to `upto` whose outcome it does not know. The source confirms those that
+        /// are in its tree.
         doubtful: Vec<OpId>,
     },
 }
@@ -269,15 +280,16 @@ pub struct Piece {
     pub transfer: TransferId,
     /// The receiver's epoch, as it was in the fetch.
     pub epoch: Epoch,
-    /// Counted from 0 in each transfer.
+    /// The number of the piece, counted from 0 in each transfer.
     pub number: u64,
-    /// How the source serves it.
+    /// The kind of transfer that the source chose.
     pub way: TransferKind,
-    /// Items of this piece, where it carries whole items.
+    /// The items in this piece, if it carries whole items.
     pub items: Vec<OpId>,
-    /// Which serving of the transfer the piece belongs to, and where it ends.
+    /// Identifies the serving of the transfer that the piece belongs to, and the position at which the piece
+    /// ends.
     pub cursor: Arc<[u8]>,
-    /// Set on the last piece: which of the doubtful ones are final.
+    /// Set on the last piece: the receiver's `doubtful` items that are committed.
     pub end: Option<Vec<OpId>>,
 }
 
@@ -286,9 +298,9 @@ pub struct Piece {
 pub enum TransferKind {
     /// Items with values read from the tree at their version.
     Items,
-    /// Versions in between that are still the newest of their keys, with clears.
+    /// The versions in the requested range that are still the newest of their keys, and the clears.
     Delta,
-    /// Table and blob files whole; what is above the ceiling is invisible and dropped.
+    /// Whole table and blob files. Entries above the ceiling are invisible and are dropped.
     Files,
 }
 
@@ -297,20 +309,20 @@ pub enum TransferKind {
 pub struct AskRead {
     /// The epoch in which the follower asks.
     pub epoch: Epoch,
-    /// The follower's number for the question.
+    /// The follower's id for the request.
     pub id: u64,
     /// The follower's applied index.
     pub applied: OpId,
-    /// Which keys.
+    /// The keys that the read accesses.
     pub what: ReadScope,
 }
 
-/// Which keys a read touches.
+/// The keys that a read accesses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReadScope {
-    /// These.
+    /// The keys with these hashes.
     Keys(ShortList<KeyHash>),
-    /// A range, or all.
+    /// A range of keys, or all keys.
     Range,
 }
 
@@ -319,19 +331,21 @@ pub enum ReadScope {
 pub struct ReadAnswer {
     /// The epoch.
     pub epoch: Epoch,
-    /// The question.
+    /// The id of the request.
     pub id: u64,
-    /// One answer for each key asked, one for a range.
+    /// One state for each requested key, or a single state for a range.
     pub keys: ShortList<KeyState>,
 }
 
-/// What the leader knows of one key, from memory.
+/// The leader's in-memory information about one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyState {
-    /// The highest committed op that wrote the key above the follower's applied index; zero: unchanged since.
+    /// The highest committed op id above the follower's applied index that wrote the key, or zero if the key
+    /// is unchanged since.
     pub committed: OpId,
-    /// The highest op in flight that writes the key; zero: none.
+    /// The highest op id in flight that writes the key, or zero if there is none.
     pub pending: OpId,
-    /// The answer holds only from an applied index at or above this (ranges, and followers too far behind for the leader's memory).
+    /// The applied index that the follower must reach before this state is valid. Set for ranges, and for
+    /// followers that lag further than the leader's memory reaches.
     pub wait: OpId,
 }

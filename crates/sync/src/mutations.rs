@@ -1,37 +1,42 @@
-//! The rules of the protocol that can be switched off, to show that the tests bite. Without the `mutations` feature, which no product
-//! build has, every rule holds and the question costs nothing.
+//! The protocol rules that tests can disable, to show that they detect the resulting failures. Without the
+//! `mutations` feature, which no production build has, every rule is enabled and checking a rule costs
+//! nothing.
 
-/// A rule of `docs/strong.md` that a test can switch off. Each name says what the sound core does.
+/// A rule of `docs/strong.md` that a test can disable. Each name describes the correct behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Rule {
-    /// An adopting member takes interrupted items with the completed ones, in the same step (`outline_loses_interrupted`).
+    /// A member adopts interrupted items in the same step as the completed ones
+    /// (`outline_loses_interrupted`).
     AdoptInterrupted,
-    /// Own tail items absent from the basis are retracted at adoption (`floor_passes_pending_then_retract`).
+    /// Local tail items that are not in the basis are retracted at adoption
+    /// (`floor_passes_pending_then_retract`).
     RetractAtAdoption,
-    /// What a source confirmed final is not retracted (`op_id_reuse_catchup_then_retract`).
+    /// Items that a source confirmed as committed are not retracted (`op_id_reuse_catchup_then_retract`).
     KeepConfirmed,
     /// The basis is frozen before the first adopt message (`basis_remade_in_same_epoch`).
     FrozenBasis,
     /// A manager never acts in an epoch at or below its own promise (`manager_restart_same_epoch`).
     FreshEpochAfterRestart,
-    /// A repeated gather is answered only to the same triple (`manager_restart_same_epoch`).
+    /// A member replies to a repeated gather only if epoch, manager and boot nonce are all the same
+    /// (`manager_restart_same_epoch`).
     PromiseTriple,
-    /// An applied index stops at the first hole of the own durable prefix (`checkpoint_over_hole`).
+    /// The applied index stops at the first gap in the local durable prefix (`checkpoint_over_hole`).
     AppliedStopsAtGap,
-    /// A commit index is taken only by a member that adopted its epoch (`stale_epoch_takes_commit_index`).
+    /// A member accepts a commit index only if it has adopted that epoch (`stale_epoch_takes_commit_index`).
     CommitIndexNeedsEpoch,
-    /// Only members in the highest epoch give their tails to the basis.
+    /// Only members in the highest epoch contribute their tails to the basis.
     HighestEpochOnly,
-    /// The basis starts from the highest applied index among the answers.
+    /// The basis starts from the highest applied index among the gathered replicas.
     HighestApplied,
-    /// An item whose reads are skipped is skipped.
+    /// An item that depends on a skipped item is skipped too.
     SkipTransitively,
-    /// A promise is answered only when it, and all before it, is durable (`promise_overtakes_queued_write`).
+    /// A member replies to a gather only when its promise and all earlier records are durable
+    /// (`promise_overtakes_queued_write`).
     PromiseBehindWrites,
-    /// A leader that promises higher stops counting acknowledgements at once.
+    /// A leader that promises a higher epoch immediately stops counting acknowledgements.
     PromiseDeposes,
-    /// The promise is made before the tail is told, not after synchronising.
+    /// A member makes its promise before it reports its tail, not after synchronising.
     PromiseFirst,
     /// An item is stored only by a member that adopted its epoch (`item_stored_before_adoption`).
     StoreNeedsAdoption,
@@ -42,61 +47,68 @@ pub enum Rule {
     AckAfterDurable,
     /// An item at or below the applied index is acknowledged, not stored (`late_duplicate_after_gc`).
     NotStoredBelowApplied,
-    /// A majority commits, no fewer (`commit_on_minority`).
+    /// An item commits only when a majority has it (`commit_on_minority`).
     Majority,
     /// The leader counts itself only when its own record is durable.
     OwnDurableCounts,
-    /// An item commits only after its reads (`failed_setnx_rests_on_cancelled_write`).
+    /// An item commits only after the items that it depends on (`failed_setnx_rests_on_cancelled_write`).
     CommitAfterReads,
-    /// A read waits for what it rests on (`failed_setnx_rests_on_cancelled_write`).
+    /// A read waits for the pending items that it observed to commit
+    /// (`failed_setnx_rests_on_cancelled_write`).
     ReadAfterRests,
-    /// A rebuilt or wiped member counts nowhere until it has caught up (`wiped_disk_same_id_votes`).
+    /// A rebuilding or wiped member counts in no majority until it has caught up
+    /// (`wiped_disk_same_id_votes`).
     RebuildingCountsNot,
-    /// A member whose log was cut counts like a wiped one (`power_cycle_in_written`).
+    /// A member whose log was truncated is treated like a wiped one (`power_cycle_in_written`).
     CutLogRebuilds,
-    /// A read takes only a quorum round that was started after it arrived (`late_read_round_answer`).
+    /// A read is confirmed only by a quorum round that started after the read arrived
+    /// (`late_read_round_answer`).
     RoundAfterArrival,
-    /// A follower's word for a read counts only for a leader in the same epoch (`word_for_another_epoch`).
+    /// A follower's confirmation of a read counts only for a leader in the same epoch
+    /// (`word_for_another_epoch`).
     ConfirmationOfEpoch,
-    /// A follower answers a read only in the epoch in which it asked.
+    /// A follower serves a read only in the epoch in which it asked the leader.
     ReadSameEpoch,
     /// Transferred files carry a ceiling (`shipped_table_contains_pending`).
     TransferCeiling,
     /// A delta is served only from at or above `gc_floor` (`delta_after_tombstone_gc`).
     DeltaAboveGcFloor,
-    /// No reads here while shipped files reach above the applied index: they replaced its history.
+    /// A replica serves no reads while transferred files reach above its applied index, because they replaced
+    /// the history at that index.
     ReadableAboveFloor,
-    /// Floors do not rise above the start of a transfer of final data: its pieces would bring back
-    /// what was purged (`piece_brings_back_collected_value`).
+    /// The GC watermarks do not rise above the start of a running transfer of committed data, whose pieces
+    /// could resurrect purged values (`piece_brings_back_collected_value`).
     FloorAwaitsTransfer,
     /// Pieces of another transfer or epoch are dropped.
     PieceOfThisTransfer,
-    /// Pieces of a second serving of the same transfer are dropped: they continue other pieces.
+    /// Pieces of a second serving of the same transfer are dropped, because they do not continue the pieces
+    /// already received.
     PieceOfThisServing,
-    /// The shard's time does not fall by as much as good clocks differ, over epochs too.
+    /// The shard's time does not decrease because of normal clock skew, within or across epochs.
     TimeNeverFalls,
-    /// Where it is further ahead of the leader's clock, a clock was wrong, and it follows that back.
+    /// If the shard's time is ahead of the leader's clock by more than normal skew, a clock was wrong, and
+    /// the time is set back to the leader's clock.
     TimeFollowsClock,
-    /// An unknown outcome is told as such (`unknown_retried_by_cluster_client`).
+    /// An unknown outcome is reported as unknown (`unknown_retried_by_cluster_client`).
     UnknownIsNoRefusal,
-    /// The odd digest is quarantined only against a majority.
+    /// A member is quarantined only if its digest differs from that of a majority.
     QuarantineNeedsMajority,
 }
 
-/// The rules switched off in a replica under test.
+/// The set of rules that are disabled in a replica under test.
 #[cfg(feature = "mutations")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mutations(u64);
 
 #[cfg(feature = "mutations")]
 impl Mutations {
-    /// With one rule switched off.
+    /// Returns this set with `rule` disabled as well.
     #[must_use]
     pub const fn without(self, rule: Rule) -> Mutations {
         Mutations(self.0 | 1 << rule as u32)
     }
 
-    /// Whether the rule holds.
+    /// Returns whether `rule` is enabled.
     #[must_use]
     pub const fn holds(self, rule: Rule) -> bool {
         self.0 & (1 << rule as u32) == 0

@@ -1,4 +1,4 @@
-//! The replica: one step at a time.
+//! The `Replica` state machine, which dispatches each input to the current role.
 
 use crate::adoption::AdoptionProgress;
 use crate::config::Config;
@@ -17,41 +17,44 @@ use crate::role::leader::Leader;
 use crate::transfer::{Incoming, Servings};
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, RecordId, ReplicaState, StoreId, Token};
 
-/// One member of one shard's group. See the crate's page for what the driver owes it.
+/// One member of one shard's group. See the crate documentation for the requirements on its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub(crate) core: Core,
     pub(crate) role: Role,
     pub(crate) adopting: Option<Box<AdoptionProgress>>,
-    /// A transfer within the adopted epoch, with its target.
+    /// The running catch-up transfer within the adopted epoch, with its target.
     pub(crate) filling: Option<Box<(Incoming, Applied)>>,
     pub(crate) servings: Servings,
     pub(crate) reads: FollowerReads,
-    /// Items of a deposed leader whose clients wait, each with its outcome if the adopted epoch
-    /// gets a leader.
+    /// The items that were pending when this replica was deposed and whose clients are waiting. Each has the
+    /// outcome that applies if the adopted epoch gets a leader.
     pub(crate) held: Vec<(OpId, Outcome)>,
-    /// A commit index below which items are missing, and since when: at that time, all there were known to be on their way.
+    /// The serial of a commit index below which items are missing, and the time at which the gap was noticed.
+    /// All those items had been sent by then.
     pub(crate) missing: Option<(u64, Moment)>,
-    /// The leader's last serial, as far as it told.
+    /// The last serial that the leader has reported.
     pub(crate) head: u64,
 }
 
-/// What a replica is now, for the driver, metrics and invariants.
+/// The current role of a replica, for the driver, metrics and invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RoleName {
-    /// Follows the manager that it promised.
+    /// Follows the manager to which it made its promise.
     Follower,
-    /// Its leader can't be reached.
+    /// A follower whose leader is unreachable.
     Candidate,
-    /// Gathers and synchronises.
+    /// Nominated for an epoch: gathers promises and has the members adopt the basis.
     Manager,
-    /// Leads.
+    /// Orders and replicates the writes.
     Leader,
 }
 
 impl Replica {
-    /// A replica at start: the durable state is all that survives. `nonce` is drawn anew at every start. `intact` is false when the store
-    /// came up with a log that power loss cut in a weaker durability class: the member then counts like a wiped one.
+    /// Creates a replica from its durable state, which is all that survives a restart.
+    ///
+    /// `nonce` must be drawn anew at every start. `intact` is false if a power failure truncated the store's
+    /// log, which can happen in a weaker durability class. The member is then treated like a wiped one.
     #[must_use]
     pub fn recover(
         id: StoreId,
@@ -78,7 +81,7 @@ impl Replica {
         }
     }
 
-    /// Takes one input. Effects are added behind those already in `out`.
+    /// Processes one input and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Moment, input: Input, out: &mut Effects) {
         match input {
             Input::Message { from, message } => self.message(now, from, message, out),
@@ -150,8 +153,9 @@ impl Replica {
         self.after_applied(out);
     }
 
-    /// Serials are durable here: a leader counts itself, a follower acknowledges to its leader, if
-    /// the promise under which it stored them is still its highest.
+    /// Handles a run of serials that has become durable locally. A leader counts itself, and a follower sends
+    /// an acknowledgement to its leader, provided that the promise under which the items were stored is still
+    /// the highest.
     fn acknowledge(&mut self, now: Moment, run: Option<(Epoch, u64, u64)>, out: &mut Effects) {
         use crate::mutations::Rule;
         let Some((epoch, first, last)) = run else { return };
@@ -167,7 +171,7 @@ impl Replica {
         if adopted {
             self.core.ack(self.core.promise.manager, epoch, (first, last), out);
         } else if !self.core.config.holds(Rule::AckNeedsPromise) {
-            // The broken way tells the manager of the epoch before.
+            // With the rule disabled, acknowledge to the manager of the previous epoch.
             self.core.ack(self.core.former_manager, epoch, (first, last), out);
         }
     }
@@ -238,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// Messages within an epoch, between the leader and the replicas that have adopted it.
+    /// Handles the messages between a leader and the replicas that have adopted its epoch.
     fn epoch_message(&mut self, now: Moment, from: StoreId, message: Message, out: &mut Effects) {
         match message {
             Message::CommitIndex { epoch, commit_index, digest, head } => {
@@ -333,7 +337,8 @@ impl Replica {
         }
     }
 
-    /// Digests at points that the applied index reached go to the leader (or are its own voice); reads look whether they may be answered.
+    /// Follows up on an advance of the applied index. A follower sends the leader its digests at the commit
+    /// indexes reached, trims its log, and releases the reads that can now be served.
     fn after_applied(&mut self, out: &mut Effects) {
         while let Some((commit_index, digest)) = self.core.take_reached() {
             if !self.is_leading() && self.core.counts() {
@@ -414,7 +419,7 @@ impl Replica {
         let is_whole = self.filling.is_some() || self.core.holes(target).next().is_none();
         self.missing = match self.missing {
             _ if is_whole => None,
-            // Other lanes may still bring it.
+            // Wait before reporting the gap: the items may still arrive on other lanes.
             None => Some((target, now)),
             Some((announced, since)) if now.micros_since(since) >= self.core.config.resend_micros => {
                 self.core.report_missing(announced, out);
@@ -426,7 +431,7 @@ impl Replica {
 
     fn peer(&mut self, now: Moment, store: StoreId, reachable: bool, out: &mut Effects) {
         if !reachable {
-            // The silence of a source now has another explanation than its speed.
+            // A lost connection explains why a source was silent, so do not assume that it is slow.
             self.core.transfer_backoff = 0;
         }
         match &mut self.role {
@@ -445,7 +450,8 @@ impl Replica {
         }
     }
 
-    /// Stops leading or managing. Uncommitted items are held until an adoption tells their fate.
+    /// Gives up the role of leader or manager. Uncommitted items are kept in `held` until an adoption decides
+    /// their outcome.
     pub(crate) fn depose(&mut self, out: &mut Effects) {
         let role = std::mem::replace(&mut self.role, Role::Follower);
         let Role::Leader(mut leader) = role else { return };
@@ -461,7 +467,8 @@ impl Replica {
         out.push(Effect::Deposed);
     }
 
-    /// The adopted epoch is known to lead: what it decided about a deposed leader's items is decided for ever.
+    /// Reports the outcomes of a deposed leader's items. They are final once the adopted epoch is known to
+    /// have a leader.
     pub(crate) fn epoch_leads(&mut self, epoch: Epoch, out: &mut Effects) {
         if !self.held.is_empty() && self.core.in_epoch(epoch) {
             for (op, outcome) in self.held.drain(..) {
@@ -470,8 +477,9 @@ impl Replica {
         }
     }
 
-    /// Whether all wait for this replica, which does not act in its epoch any more: it restarted, or was quarantined. The others reach it, and don't
-    /// know.
+    /// Returns whether this replica is the promised manager but no longer acts in its epoch, because it
+    /// restarted or was quarantined. The other members can still reach it, so they keep waiting and do not
+    /// notice.
     pub(crate) fn has_no_leader(&self) -> bool {
         self.core.promise.manager == self.core.id
             && self.core.promise.epoch != Epoch::ZERO

@@ -1,4 +1,4 @@
-//! The odd digest against a majority is quarantined and rebuilt, the leader's too.
+//! Quarantine: a member whose digest differs from that of a majority is rebuilt, even if it is the leader.
 
 use crate::digests::Verdict;
 use crate::effect::{Alarm, Ask, Effect, Effects};
@@ -8,7 +8,8 @@ use crate::role::Role;
 use crate::types::{Digest, Moment, OpId};
 
 impl Replica {
-    /// A member's digest at a point that was told.
+    /// Compares a member's digest at an announced commit index with the other digests, and acts on the
+    /// result.
     pub(crate) fn compare(
         &mut self,
         now: Moment,
@@ -44,7 +45,7 @@ impl Replica {
         }
     }
 
-    /// This member's data is not to be trusted: it starts over.
+    /// Discards this member's data, which can no longer be trusted, and starts a rebuild.
     pub(crate) fn quarantine(&mut self, commit_index: OpId, out: &mut Effects) {
         out.push(Effect::Alarm(Alarm::Quarantined(self.core.id, commit_index)));
         self.abandon(out);

@@ -1,4 +1,5 @@
-//! Reads at the leader: numbered quorum rounds, waiting for what a read rests on.
+//! Linearizable reads at the leader. A read waits for a numbered quorum round that confirms the leadership,
+//! and for the pending items that it observed to commit.
 
 use std::collections::VecDeque;
 
@@ -12,30 +13,33 @@ use crate::role::progress::ProgressState;
 use crate::short_list::ShortList;
 use crate::types::{Epoch, Moment, OpId, StoreId, Token};
 
-/// How long a round waits for the members that it asked first before it asks the others, too.
+/// How long a round waits for the members that it pinged first before it also pings the others.
 const SECOND_ASK_MICROS: u64 = 5_000;
 
-/// A follower's word that it still followed an epoch when a read came to it. For that read it counts like the follower's answer in a quorum round that began
-/// then, so a read that is passed on to the leader with it needs no round where the two are a majority.
+/// A follower's statement that it still followed an epoch when a read arrived at it.
+///
+/// For that read, it counts like the follower's reply in a quorum round that started at that moment. A read
+/// forwarded to the leader with a confirmation therefore needs no round if the follower and the leader form a
+/// majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Confirmation {
     /// The follower.
     pub by: StoreId,
-    /// The epoch that it follows.
+    /// The epoch that the follower follows.
     pub epoch: Epoch,
 }
 
-/// On whose behalf a read waits.
+/// The origin of a waiting read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Asker {
-    /// A free place in the slab.
+    /// A free slot in the slab.
     #[default]
     Internal,
-    /// A reply of this node.
+    /// A client read on this node.
     Client(Token),
-    /// A follower's question.
+    /// A follower's request for the state of some keys.
     Follower(StoreId, Box<AskRead>),
-    /// A follower's question for the commit index.
+    /// A request for the commit index, from a follower or from the leader itself.
     CommitIndex(StoreId, Moment),
 }
 
@@ -45,29 +49,29 @@ struct Waiting {
     /// The quorum round that must have been confirmed.
     round: u64,
     rests_on: ShortList<OpId>,
-    /// The next in a list (an index + 1): of free places, or of those that wait for one item.
+    /// The next slot, as an index + 1, in the free list or in the list of reads waiting for the same item.
     next: u32,
 }
 
-/// All reads that wait at the leader. Slots are reused: a read allocates nothing once the list has
-/// grown.
+/// All reads waiting at the leader. Slots are reused, so a read does not allocate once the slab has grown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reads {
     slab: Vec<Waiting>,
     free: u32,
     count: usize,
-    /// Places that wait for their round, in order of it.
+    /// The slots of the reads waiting for a round, ordered by round.
     by_round: VecDeque<u32>,
     started: u64,
     confirmed: u64,
     answered: u32,
-    /// Whether the round has asked all members, not only as many as it needs.
+    /// Whether the current round has pinged all members, rather than only as many as a majority needs.
     asked_all: bool,
-    /// The member that answered last: the next round asks it first.
+    /// The member that replied last. The next round pings it first.
     answers_first: Option<usize>,
-    /// When members were last asked.
+    /// The time at which pings were last sent.
     asked: Moment,
-    /// When the round began that last confirmed that the own applied index was the end of what is committed.
+    /// The request time of the last round that confirmed that the leader's applied index covered everything
+    /// committed.
     own_fresh: Option<Moment>,
 }
 
@@ -105,7 +109,8 @@ impl Reads {
         self.slab.get((position as usize).wrapping_sub(1))
     }
 
-    /// All client reads that wait: a deposed leader sends them elsewhere.
+    /// Removes all waiting reads and returns the tokens of the client reads, which a deposed leader
+    /// redirects.
     pub(crate) fn drain_clients(&mut self) -> impl Iterator<Item = Token> {
         std::mem::take(self).slab.into_iter().filter_map(|waiting| match waiting.asker {
             Asker::Client(token) => Some(token),
@@ -115,12 +120,14 @@ impl Reads {
 }
 
 impl Leader {
-    /// Microseconds by which the own applied index may be behind what is committed: a leader that was deposed may not have heard of it.
+    /// Returns how many microseconds the leader's applied index may lag behind the committed state. It can
+    /// lag because a deposed leader may not know yet that it was deposed.
     pub(crate) fn age_micros(&self, now: Moment) -> Option<u64> {
         if self.need == 1 { Some(0) } else { self.reads.own_fresh.map(|sent| now.micros_since(sent)) }
     }
 
-    /// A read arrived. It was, or will be, computed from the newest state; the answer waits for a confirmed round and for what it rests on.
+    /// Registers a read that was or will be computed from the newest state. Its reply waits for a confirmed
+    /// round and for the items in `rests_on` to commit.
     pub(crate) fn read(
         &mut self,
         core: &mut Core,
@@ -152,8 +159,8 @@ impl Leader {
         self.reads.by_round.push_back(position);
     }
 
-    /// Whether an answer that was computed just now may go out at once: a follower's word and this replica's own are a majority, and all that it saw is
-    /// committed.
+    /// Returns whether a reply that was just computed may be sent immediately: the confirming follower and
+    /// this replica form a majority, and every item in `rests_on` is committed.
     pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
         let own = if core.counts() { 1 << self.me } else { 0 };
         let follower = self.position(confirmation.by).map_or(0, |position| 1 << position);
@@ -168,7 +175,8 @@ impl Leader {
         self.reads.started += 1;
         self.reads.answered = if core.counts() { 1 << self.me } else { 0 };
         self.reads.asked_all = false;
-        // As many as make a majority, beginning with the one that answered last: it can be reached.
+        // Ping only as many members as a majority needs. Start with the one that replied last, which is
+        // likely to be reachable.
         let members = self.peers.len();
         let first = self.reads.answers_first.unwrap_or(self.me + 1);
         let in_turn = (0..members).map(|step| (first + step) % members);
@@ -208,7 +216,8 @@ impl Leader {
         round: u64,
         out: &mut Effects,
     ) {
-        // A pong says nothing of items: it must not put off the repeating of lost ones.
+        // Do not update `last_heard`: a pong says nothing about items, so it must not delay resending lost
+        // ones.
         if (round != self.reads.started && core.config.holds(Rule::RoundAfterArrival))
             || self.reads.started == self.reads.confirmed
         {
@@ -232,7 +241,8 @@ impl Leader {
         }
     }
 
-    /// The round is confirmed: the read waits for the first uncommitted item that it rests on, or is answered.
+    /// Continues a read whose round is confirmed. The read waits for its first uncommitted dependency, or
+    /// completes if there is none.
     fn rest(&mut self, core: &mut Core, position: u32, out: &mut Effects) {
         let unmet = match self.reads.get(position) {
             Some(waiting) if core.config.holds(Rule::ReadAfterRests) => {
@@ -264,7 +274,8 @@ impl Leader {
         }
     }
 
-    /// An item is committed: what waited for it looks again.
+    /// Rechecks the reads that were waiting for an item that has just committed. `first` is the head of their
+    /// list.
     pub(crate) fn wake_reads(&mut self, core: &mut Core, first: u32, out: &mut Effects) {
         let mut position = first;
         while position != 0 {
@@ -280,7 +291,8 @@ impl Leader {
 
     fn answer(&self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
         let highest = self.highest_committed(&core.log);
-        // Memory reaches back to the base, or to the end of the basis: a follower below that has to catch up with all that is committed.
+        // The key index reaches back only to the log's base, or to the end of the basis. A follower below
+        // that must first catch up with everything committed.
         let base = core.log.base();
         let covered = if base == 0 { core.log.basis_end } else { OpId::new(self.promise.epoch, base) };
         let behind = ask.applied < covered;

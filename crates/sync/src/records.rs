@@ -1,15 +1,15 @@
-//! Records handed out and not yet durable.
+//! Tracks the records that were submitted to the driver and are not yet durable.
 
 use std::collections::VecDeque;
 
 use crate::types::{OpId, RecordId};
 
-/// What to do when a record is durable.
+/// The kind of a submitted record, which determines what happens when it becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Pending {
     Item(OpId),
     Promise,
-    /// With the applied index that it sets.
+    /// An adoption, with the applied index that it sets.
     Adoption(OpId),
     Applied(OpId),
     Other,
@@ -29,7 +29,7 @@ impl Records {
         RecordId(self.last)
     }
 
-    /// The last record handed out: a barrier behind everything so far.
+    /// Returns the last submitted record. Waiting for it waits for all records so far.
     pub(crate) fn last(&self) -> RecordId {
         RecordId(self.last)
     }

@@ -1,22 +1,24 @@
-//! Tells the pieces of one serving from those of another serving of the same transfer.
+//! Distinguishes the pieces of different servings of the same transfer.
 //!
-//! A source that has restarted, or has given a transfer up, serves a repeated first fetch anew:
-//! from another snapshot, perhaps in another way. Its piece 1 does not begin where piece 0 of the
-//! earlier serving ended, and a receiver that took both would lack what lies between them.
+//! A source that has restarted or has abandoned a transfer serves a repeated first fetch from scratch, from
+//! another snapshot and possibly as another kind of transfer. Its piece 1 does not start where piece 0 of the
+//! earlier serving ended, so a receiver that accepted both would miss the data between them.
 //!
 //! ```text
 //! cursor of a piece = 0xff · nonce u64 · number u64 · the driver's cursor
 //! ```
 //!
-//! The id travels in the cursor because replicas of earlier builds hand any cursor back unread,
-//! and begin from the start when they are handed one whose first byte names no way.
+//! The id is carried in the cursor for compatibility: replicas that run an older build return any cursor
+//! unread, and start from the beginning when they receive one whose first byte is not a transfer kind.
 
 use std::sync::Arc;
 
-/// No cursor of a driver begins with it: theirs begin with the number of a way.
+/// The first byte of a cursor that contains a serving id. A driver's cursor never starts with it, because its
+/// first byte is the transfer kind.
 const MARK: u8 = 0xff;
 
-/// The source's boot nonce and a number that rises within that run.
+/// Identifies one serving of a transfer by the source's boot nonce and a counter that increases within that
+/// run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ServingId {
     pub(crate) nonce: u64,
@@ -24,12 +26,13 @@ pub(crate) struct ServingId {
 }
 
 impl ServingId {
-    /// The cursor that a piece of this serving carries.
+    /// Returns the driver's `cursor` prefixed with this id, as it is sent in a piece.
     pub(crate) fn before(self, cursor: &[u8]) -> Arc<[u8]> {
         [&[MARK], &self.nonce.to_le_bytes()[..], &self.number.to_le_bytes(), cursor].concat().into()
     }
 
-    /// The id in a cursor, and the driver's part. A source of an earlier build sends no id.
+    /// Splits a cursor into the serving id and the driver's part. A source that runs an older build sends no
+    /// id.
     pub(crate) fn split(cursor: &[u8]) -> (Option<ServingId>, &[u8]) {
         let marked = || {
             let (nonce, rest) = cursor.strip_prefix(&[MARK])?.split_first_chunk()?;

@@ -1,8 +1,8 @@
-//! A short list that needs no heap for the usual one or two entries.
+//! A short list that does not allocate for the usual one or two entries.
 
 use std::sync::Arc;
 
-/// Entries that fit without the heap.
+/// The number of entries that are stored inline.
 const INLINE: usize = 2;
 
 /// A short list of keys or op ids. Up to two entries are stored inline; a longer list is shared, so
@@ -12,25 +12,25 @@ pub struct ShortList<T>(Inner<T>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Inner<T> {
-    // Unused places hold the default, so that equality and hash may be derived.
+    // Unused elements hold the default value, so that equality and hashing can be derived.
     Inline(u8, [T; INLINE]),
     Shared(Arc<[T]>),
 }
 
 impl<T: Copy + Default> ShortList<T> {
-    /// No entry.
+    /// Returns an empty list.
     #[must_use]
     pub fn empty() -> ShortList<T> {
         ShortList(Inner::Inline(0, [T::default(); INLINE]))
     }
 
-    /// One entry.
+    /// Returns a list with one entry.
     #[must_use]
     pub fn one(entry: T) -> ShortList<T> {
         ShortList(Inner::Inline(1, [entry, T::default()]))
     }
 
-    /// A copy of a list; allocates only above two entries.
+    /// Copies `entries` into a list. Allocates only if there are more than two.
     #[must_use]
     pub fn of(entries: &[T]) -> ShortList<T> {
         match *entries {
@@ -41,7 +41,7 @@ impl<T: Copy + Default> ShortList<T> {
         }
     }
 
-    /// The entries.
+    /// Returns the entries.
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
         match &self.0 {

@@ -1,4 +1,4 @@
-//! What a driver may ask a replica without telling it anything.
+//! The queries that a driver can make on a replica outside of a step.
 
 use crate::error::Refusal;
 use crate::mutations::Rule;
@@ -10,13 +10,13 @@ use crate::role::progress::ProgressState;
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, ReplicaState, StoreId, Token};
 
 impl Replica {
-    /// This replica's store.
+    /// Returns the id of this replica's store.
     #[must_use]
     pub fn id(&self) -> StoreId {
         self.core.id
     }
 
-    /// What it is now.
+    /// Returns the current role.
     #[must_use]
     pub fn role(&self) -> RoleName {
         match self.role {
@@ -27,49 +27,53 @@ impl Replica {
         }
     }
 
-    /// The epoch promised (`pre_epoch`).
+    /// Returns the highest promise made (`pre_epoch` in the published algorithm).
     #[must_use]
     pub fn promise(&self) -> Promise {
         self.core.promise
     }
 
-    /// The epoch adopted.
+    /// Returns the adopted epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.core.log.epoch
     }
 
-    /// The applied index.
+    /// Returns the applied index.
     #[must_use]
     pub fn applied(&self) -> Applied {
         self.core.log.applied
     }
 
-    /// Whether this member's data counts.
+    /// Returns the state that determines whether this member counts in majorities.
     #[must_use]
     pub fn replica_state(&self) -> ReplicaState {
         self.core.replica_state
     }
 
-    /// The leader that this replica follows or is, as far as it knows.
+    /// Returns the leader as far as this replica knows, which may be the replica itself.
     #[must_use]
     pub fn leader(&self) -> Option<StoreId> {
         let promise = self.core.promise;
         (promise.epoch != Epoch::ZERO && self.core.log.epoch == promise.epoch).then_some(promise.manager)
     }
 
-    /// The op id that the next accepted proposal gets; none while not leading or when the serials have run out.
+    /// Returns the op id that the next accepted proposal will get, or `None` if this replica is not the
+    /// leader or the serials have run out.
     #[must_use]
     pub fn next_op(&self) -> Option<OpId> {
         let leader = self.leading()?;
         (leader.next <= self.core.config.serial_max).then(|| OpId::new(leader.promise.epoch, leader.next))
     }
 
-    /// Whether one more proposal would be accepted now: asked before a command is evaluated, so that nothing is evaluated in vain. Behind
-    /// [`Refusal::Busy`] an [`crate::Effect::Capacity`] follows. Demotes members whose windows are full, as the proposal itself would.
+    /// Checks whether one more proposal would be accepted now. Call this before evaluating a command, to
+    /// avoid wasted work.
+    ///
+    /// After [`Refusal::Busy`], an [`crate::Effect::Capacity`] follows. Like a proposal, this call demotes
+    /// members whose windows are full.
     ///
     /// # Errors
-    /// Why the proposal would be refused.
+    /// Returns the reason why the proposal would be refused.
     pub fn capacity(&mut self) -> Result<(), Refusal> {
         match &mut self.role {
             Role::Leader(leader) => leader.capacity(&self.core),
@@ -77,8 +81,9 @@ impl Replica {
         }
     }
 
-    /// Whether a member or learner holds everything but at most half a window that is on its way to
-    /// it. Only a leader knows. A learner that has caught up may become a member.
+    /// Returns whether a member or learner has all items except for at most half a window that is in flight
+    /// to it. Always false unless this replica is the leader. A learner that has caught up may become a
+    /// member.
     #[must_use]
     pub fn caught_up(&self, store: StoreId) -> bool {
         self.leading().is_some_and(|leader| {
@@ -86,15 +91,17 @@ impl Replica {
         })
     }
 
-    /// How many items of its epoch a member or learner has not acknowledged. Only a leader knows.
+    /// Returns the number of items of this epoch that a member or learner has not acknowledged, or `None` if
+    /// this replica is not the leader or does not know `store`.
     #[must_use]
     pub fn lacks(&self, store: StoreId) -> Option<u64> {
         let leader = self.leading()?;
         Some(leader.lacks(leader.position(store)?))
     }
 
-    /// Whether an item that is in the tree here is known to be committed. What is not, may yet be cancelled: an answer that saw it has to
-    /// name it in its `reads`. A leader knows it of each item, others of those at or below their applied index.
+    /// Returns whether an item in the local tree is known to be committed. Any other item may still be
+    /// cancelled, so a reply that observed it must list it in its `reads`. A leader knows the state of every
+    /// item; other replicas know only that items up to their applied index are committed.
     #[must_use]
     pub fn is_committed(&self, op: OpId) -> bool {
         match self.leading() {
@@ -103,39 +110,42 @@ impl Replica {
         }
     }
 
-    /// How many of the epoch's newest items are in memory: a leader repeats no others.
+    /// Returns how many of the epoch's newest items are in memory. A leader can resend only these.
     #[must_use]
     pub fn items_in_memory(&self) -> usize {
         self.core.log.len()
     }
 
-    /// The commit index (leader: what it announced last or will next; others: what they heard).
+    /// Returns the commit index: on the leader its current value, which may not have been announced yet, and
+    /// on other replicas the highest one received.
     #[must_use]
     pub fn commit_index(&self) -> OpId {
         self.leading().map_or(self.core.announced, |leader| leader.commit_index(&self.core.log))
     }
 
-    /// The shard's time at the newest item here.
+    /// Returns the shard's time at the newest local item.
     #[must_use]
     pub fn shard_time(&self) -> u64 {
         self.leading().map_or_else(|| self.core.log.newest_time(), |leader| leader.time)
     }
 
-    /// The shard's time at this moment of the wall clock: what the leader judges expiry by, and gives to its next item.
+    /// Returns the shard's time when the wall clock reads `wall_ms`. The leader uses it to decide expiry and
+    /// assigns it to its next item.
     #[must_use]
     pub fn time_at(&self, wall_ms: u64) -> u64 {
         self.core.config.shard_time(self.shard_time(), wall_ms)
     }
 
-    /// Items above the applied index, by op id: what views of followers hide and compaction must not take for the newest.
+    /// Returns the op ids of the items above the applied index, in order. Reads on followers must hide these
+    /// items, and compaction must not treat them as the newest versions.
     #[must_use]
     pub fn pending(&self) -> Vec<OpId> {
         self.core.log.tail().iter().map(|item| item.op).collect()
     }
 
-    /// Whether reads at the applied index are allowed: not while data of the same epoch is being
-    /// filled in, nor while rebuilding, nor while shipped files reach above the applied index,
-    /// whose history they replaced.
+    /// Returns whether reads at the applied index are allowed. They are not during a catch-up transfer within
+    /// the epoch, during a rebuild, or while transferred files reach above the applied index, whose history
+    /// they replaced.
     #[must_use]
     pub fn is_readable(&self) -> bool {
         self.filling.is_none()
@@ -144,9 +154,11 @@ impl Replica {
             && self.core.has_history()
     }
 
-    /// How far the tree's floors may rise: to the applied index that is durable, and not above the start of a transfer of final data that
-    /// runs. Its pieces come in no order of versions: one that brings a value whose tombstone was collected here meanwhile would bring the
-    /// value back, for good if the transfer then breaks off.
+    /// Returns the highest op id to which the tree's GC watermarks may rise: the durable applied index, but
+    /// no higher than the start of a running transfer of committed data.
+    ///
+    /// Pieces do not arrive in version order. A piece with a value whose tombstone was purged locally in the
+    /// meantime would resurrect the value, permanently if the transfer is then aborted.
     #[must_use]
     pub fn floor_limit(&self) -> OpId {
         let durable = self.core.durable_applied.min(self.core.log.applied.op);
@@ -158,15 +170,17 @@ impl Replica {
         filling.into_iter().chain(adopting).fold(durable, OpId::min)
     }
 
-    /// For a stale read: the applied index to read at, and by how many microseconds it may be behind what is committed (none: not known).
-    /// Call [`Replica::refresh_age`] while such reads are wanted.
+    /// Returns the applied index for a stale read, and how many microseconds it may lag behind the committed
+    /// state, if known. Returns `None` if the replica is not readable. Call [`Replica::refresh_age`]
+    /// regularly while stale reads are being served.
     #[must_use]
     pub fn stale_view(&self, now: Moment) -> Option<(OpId, Option<u64>)> {
         let age = self.leading().map_or_else(|| self.reads.age_micros(now), |leader| leader.age_micros(now));
         self.is_readable().then_some((self.core.log.applied.op, age))
     }
 
-    /// Asks the leader for its commit index (a leader: its members whether they still follow), so that the age of stale reads stays known.
+    /// Keeps the age of stale reads known. A follower asks the leader for its commit index, and a leader asks
+    /// its members whether they still follow it.
     pub fn refresh_age(&mut self, now: Moment, out: &mut crate::Effects) {
         if let Role::Leader(leader) = &mut self.role {
             let own = self.core.id;
@@ -182,8 +196,9 @@ impl Replica {
         }
     }
 
-    /// The tokens of all reads that wait, at the leader or at a follower: of a replica that is
-    /// being closed, so that the callers ask elsewhere. None of them is answered afterwards.
+    /// Removes all reads waiting at this leader or follower and returns their tokens. Used when the replica
+    /// is being closed, so that the callers can retry elsewhere. No effect is produced for these reads
+    /// afterwards.
     pub fn drain_reads(&mut self) -> Vec<Token> {
         let mut tokens = self.reads.drain();
         if let Role::Leader(leader) = &mut self.role {
@@ -192,8 +207,8 @@ impl Replica {
         tokens
     }
 
-    /// This member's word for a read that has come to it and is passed on to the leader: the epoch that it follows, under the conditions under which it
-    /// would answer a quorum round. To be asked for after the read has come.
+    /// Returns this member's confirmation for a read that it forwards to the leader, or `None` if it would
+    /// not reply to a quorum round now. Must be called after the read has arrived.
     #[must_use]
     pub fn confirmation(&self) -> Option<Confirmation> {
         let epoch = self.core.promise.epoch;
@@ -201,40 +216,44 @@ impl Replica {
         would_answer.then_some(Confirmation { by: self.core.id, epoch })
     }
 
-    /// Whether a reply without effects may be sent at once (leader): it was computed from the newest state, rests on these pending items, and a follower has
-    /// given its word for the read. If not, it takes an [`crate::Input::Read`].
+    /// Returns whether the leader may send a reply without effects immediately. The reply must have been
+    /// computed from the newest state, `rests_on` lists the pending items that it observed, and
+    /// `confirmation` comes from the follower that forwarded the read. If this returns false, submit an
+    /// [`crate::Input::Read`].
     #[must_use]
     pub fn is_confirmed(&self, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
         self.leading().is_some_and(|leader| leader.is_confirmed(&self.core, confirmation, rests_on))
     }
 
-    /// Whether this replica leads and is the only voter: what is durable here is committed.
-    /// Learners may be fed all the same.
+    /// Returns whether this replica is the leader and the only voter, in which case an item is committed once
+    /// it is durable locally. The group may still have learners.
     #[must_use]
     pub fn is_sole_voter(&self) -> bool {
         self.leading().is_some_and(|leader| leader.membership.new.as_slice() == [self.core.id])
     }
 
-    /// Which replicas hold an item durably, by their own acknowledgements; none while this replica
-    /// does not lead. Learners and replicas that are being rebuilt do not count.
+    /// Returns the replicas that have acknowledged an item as durable, or `None` if this replica is not the
+    /// leader. Learners and rebuilding replicas are not counted.
     #[must_use]
     pub fn holders(&self, op: OpId) -> Option<Holders> {
         self.leading().map(|leader| leader.holders(&self.core, op))
     }
 
-    /// The lowest applied index of the members that are fed (leader): tombstone floors trail it.
+    /// Returns the lowest applied index among the members that receive items, or `None` if this replica is
+    /// not the leader. Tombstone floors follow this index.
     #[must_use]
     pub fn slowest_applied(&self) -> Option<OpId> {
         self.leading().map(|leader| leader.slowest(self.core.log.applied))
     }
 
-    /// Whether data that others have is on its way here, or is about to be: named manager now, it would lead only once it holds it.
+    /// Returns whether this replica is adopting an epoch or catching up. If it were nominated now, it could
+    /// lead only after receiving the missing data.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.filling.is_some() || self.adopting.is_some()
     }
 
-    /// Whether no tick is needed until the next input: an idle shard is silent.
+    /// Returns whether no tick is needed until the next input. An idle shard sends no messages.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let role = match &self.role {
@@ -245,7 +264,7 @@ impl Replica {
             Role::Leader(leader) => {
                 let commit_index = leader.commit_index(&self.core.log);
                 leader.reads.is_empty()
-                    // Its request for a successor may be lost: it is repeated.
+                    // A draining leader needs ticks to repeat its request for a successor, which may be lost.
                     && leader.draining.is_none()
                     && leader.told_commit == commit_index
                     && leader.committed + 1 == leader.next

@@ -1,4 +1,5 @@
-//! Messages, records and effects as one line each, for traces that a person reads and for the text cases.
+//! One-line formatting of messages, records and effects, for human-readable traces and for the text-based
+//! test cases.
 
 use std::fmt::{self, Display, Formatter};
 

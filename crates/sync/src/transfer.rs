@@ -1,4 +1,4 @@
-//! Moving data between members: the receiver pulls pieces, the source reads them from a pinned snapshot.
+//! Data transfers between members. The receiver pulls pieces, which the source reads from a pinned snapshot.
 //!
 //! ```text
 //!  receiver                                   source
@@ -21,23 +21,25 @@ use crate::mutations::Rule;
 use crate::serving_id::ServingId;
 use crate::types::{Epoch, Moment, OpId, StoreId, TransferId};
 
-/// Repetitions to one source before the next one is asked.
+/// The number of attempts with one source before the receiver tries the next one.
 const TRIES_MAX: u32 = 3;
-/// How often a source may answer that it is still reading one piece. Its disk may hang.
+/// The maximum number of `Preparing` replies accepted for one piece, in case the source's disk hangs.
 const PREPARING_MAX: u32 = 300;
-/// Both limits double with each source that is given up, at most so often.
+/// The maximum number of times that `TRIES_MAX` and `PREPARING_MAX` are doubled. They double for each
+/// abandoned source.
 const BACKOFF_MAX: u32 = 6;
-/// The pause between repetitions doubles at most so often, to stay below the source's timeout.
+/// The maximum number of times that the pause between retries is doubled, so that it stays below the source's
+/// timeout.
 const PAUSE_BACKOFF_MAX: u32 = 2;
 
-/// A transfer into this replica.
+/// A transfer that this replica receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Incoming {
     pub(crate) id: TransferId,
     pub(crate) want: Want,
     sources: Vec<StoreId>,
     source: usize,
-    /// The next piece to take, and how many of the taken ones are durable.
+    /// The number of the next piece to accept. `ingested` counts the accepted pieces that are durable.
     next: u64,
     ingested: u64,
     /// The serving that piece 0 came from.
@@ -46,18 +48,18 @@ pub(crate) struct Incoming {
     last: Option<u64>,
     last_heard: Moment,
     tries: u32,
-    /// How often the source has answered that it is reading the next piece.
+    /// The number of times that the source has replied that it is still reading the next piece.
     preparing: u32,
-    /// Every source was tried in vain: a newer target may be served where this one no longer can.
+    /// Whether every source was tried without success. The sources may still be able to serve a newer target.
     pub(crate) exhausted: bool,
-    /// Items that came complete, and doubtful ones that the source confirmed.
+    /// The items that were received whole. `confirmed` lists the `doubtful` items that the source confirmed.
     pub(crate) items: Vec<OpId>,
     pub(crate) confirmed: Vec<OpId>,
     pub(crate) way: TransferKind,
 }
 
 impl Incoming {
-    /// Begins a transfer. `sources` is not empty.
+    /// Starts a transfer. `sources` must not be empty.
     pub(crate) fn begin(
         core: &mut Core,
         now: Moment,
@@ -93,7 +95,8 @@ impl Incoming {
         incoming
     }
 
-    /// From where on it brings final data, if it does.
+    /// Returns the op id above which this transfer brings committed data, or `None` if it fetches single
+    /// items.
     pub(crate) fn since(&self) -> Option<OpId> {
         match self.want {
             Want::Items(_) => None,
@@ -115,7 +118,7 @@ impl Incoming {
         }
     }
 
-    /// Takes the next piece; any other one is a late or repeated one.
+    /// Accepts `piece` if it is the next one expected. Late and duplicate pieces are ignored.
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) {
         let ours = piece.transfer == self.id && piece.epoch == core.promise.epoch;
         let (serving, cursor) = ServingId::split(&piece.cursor);
@@ -145,7 +148,7 @@ impl Incoming {
         out.push(Effect::Ingest { transfer: self.id, number: piece.number, way: piece.way, ceiling });
     }
 
-    /// A piece is durable here. True: it was the last one.
+    /// Records that a piece is durable locally. Returns true if it was the last piece.
     pub(crate) fn ingested(&mut self, core: &Core, now: Moment, number: u64, out: &mut Effects) -> bool {
         if number != self.ingested {
             return false;
@@ -161,7 +164,7 @@ impl Incoming {
         false
     }
 
-    /// The source is working on the next piece.
+    /// Records that the source is still reading the next piece.
     pub(crate) fn preparing(&mut self, core: &Core) {
         self.preparing += 1;
         if self.preparing < PREPARING_MAX << core.transfer_backoff {
@@ -169,14 +172,15 @@ impl Incoming {
         }
     }
 
-    /// Repeats what may be lost, and turns to the next source when this one stays silent.
+    /// Resends the request after a timeout, and switches to the next source if the current one stays silent.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let pause_micros = core.config.resend_micros << core.transfer_backoff.min(PAUSE_BACKOFF_MAX);
         if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
             return;
         }
         self.last_heard = now;
-        // While this replica's own disk is the delay, the request only keeps the source from giving up.
+        // While the delay is caused by the local disk, the request is only a keep-alive for the source and
+        // does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
         if self.tries >= TRIES_MAX << core.transfer_backoff {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
@@ -186,7 +190,7 @@ impl Incoming {
         }
     }
 
-    /// Continues with another source, behind what has already arrived.
+    /// Switches to the next source, resuming after the data that has already arrived.
     pub(crate) fn next_source(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         core.transfers += 1;
         self.id = TransferId { nonce: core.nonce, number: core.transfers };
@@ -196,7 +200,7 @@ impl Incoming {
         if self.source < self.sources.len() {
             self.fetch(core, out);
         } else {
-            // All have been asked: the round begins again with the next tick that finds silence.
+            // All sources have been tried. Start again with the first one at the next timeout.
             self.source = 0;
             self.exhausted = true;
             out.push(Effect::Alarm(Alarm::NoSource));
@@ -204,7 +208,7 @@ impl Incoming {
     }
 }
 
-/// A transfer out of this replica.
+/// A transfer that this replica serves.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Serving {
     id: TransferId,
@@ -239,11 +243,11 @@ impl Serving {
     }
 }
 
-/// All transfers out of this replica.
+/// All transfers that this replica serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Servings {
     list: Vec<Serving>,
-    /// Servings begun in this run.
+    /// The number of servings started since startup.
     begun: u64,
 }
 
@@ -252,7 +256,7 @@ impl Servings {
         self.list.is_empty()
     }
 
-    /// How this replica can serve that, if it can.
+    /// Returns the kind of transfer with which this replica can serve `want`, or `None` if it cannot.
     fn way(core: &Core, want: &Want) -> Option<TransferKind> {
         if !core.counts() {
             return None;
@@ -281,7 +285,8 @@ impl Servings {
         if let Some(serving) = self.list.iter_mut().find(|serving| serving.id == fetch.transfer) {
             serving.last_heard = now;
             if fetch.credit <= serving.credit {
-                // No progress since: pieces from `next` on were lost, or are still in flight; the receiver drops repeated ones.
+                // The receiver has made no progress, so the pieces from `next` on were lost or are still in
+                // flight. Resend them; the receiver drops duplicates.
                 serving.next = serving.next.min(fetch.next);
                 if serving.read <= fetch.next {
                     out.send(from, Message::Preparing { transfer: fetch.transfer });
@@ -316,7 +321,8 @@ impl Servings {
         self.list.push(serving);
     }
 
-    /// A receiver has one transfer of final data at a time, so a new one means that it has given up the earlier ones.
+    /// Ends the receiver's earlier transfers of committed data. A receiver runs one such transfer at a time,
+    /// so a new one means that it has abandoned the others.
     fn end_abandoned(&mut self, from: StoreId, fetch: &Fetch, out: &mut Effects) {
         let is_final = |want: &Want| matches!(want, Want::Final { .. });
         let is_earlier =
@@ -329,7 +335,7 @@ impl Servings {
             .for_each(|serving| out.push(Effect::EndServing { transfer: serving.id }));
     }
 
-    /// The driver's answers.
+    /// Handles the driver's response to `ReadPiece`.
     pub(crate) fn driver(&mut self, input: Input, out: &mut Effects) {
         match input {
             Input::PieceRead { transfer, number, items, cursor, end } => {
@@ -355,7 +361,8 @@ impl Servings {
         }
     }
 
-    /// Drops transfers whose receiver is silent: it is done, or it will ask again.
+    /// Ends the transfers whose receiver has gone silent. Such a receiver has either finished or will ask
+    /// again.
     pub(crate) fn tick(&mut self, core: &Core, now: Moment, out: &mut Effects) {
         self.list.retain(|serving| {
             // An unfinished transfer of files would have to start again, so it survives a longer stall.

@@ -1,8 +1,8 @@
-//! The small words of the protocol: who, when, which write.
+//! The basic types of the protocol: identifiers, epochs, times and digests.
 
 use std::fmt;
 
-/// Bits of an op id that hold the serial; the rest above them holds the epoch.
+/// The number of low bits of an op id that hold the serial. The remaining bits hold the epoch.
 const SERIAL_BITS: u32 = 40;
 
 /// The largest serial of an epoch.
@@ -11,13 +11,15 @@ pub const SERIAL_MAX: u64 = (1 << SERIAL_BITS) - 1;
 /// The largest epoch.
 pub const EPOCH_MAX: u32 = (1 << (64 - SERIAL_BITS)) - 1;
 
-/// A member, named by its *store*: a random number made together with the store's folder. A wiped disk comes back under another
-/// number, and so is another member, which counts in no majority until a membership change lets it in.
+/// Identifies a member by its *store*: a random number created together with the store's directory. A wiped
+/// disk gets a new id and is therefore a different member, which counts in no majority until a membership
+/// change adds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct StoreId(pub u64);
 
-/// The number of one manager's epoch: unique, rising, given out by the control plane. Zero is *no epoch yet*.
+/// The number of one manager's epoch. The control plane issues unique, increasing epochs. Zero means *no
+/// epoch yet*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(try_from = "u32", into = "u32"))]
@@ -27,13 +29,13 @@ impl Epoch {
     /// No epoch yet.
     pub const ZERO: Epoch = Epoch(0);
 
-    /// The epoch of that number, or `None` above [`EPOCH_MAX`].
+    /// Returns the epoch with this number, or `None` if it is above [`EPOCH_MAX`].
     #[must_use]
     pub const fn new(number: u32) -> Option<Epoch> {
         if number <= EPOCH_MAX { Some(Epoch(number)) } else { None }
     }
 
-    /// The number.
+    /// Returns the epoch's number.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0
@@ -54,136 +56,139 @@ impl TryFrom<u32> for Epoch {
     }
 }
 
-/// The name of one item for ever, and the version of every value that the item writes: epoch (24 bits) · serial (40 bits).
+/// The permanent, unique id of an item, and the version of every value that the item writes: epoch (24 bits)
+/// · serial (40 bits).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OpId(u64);
 
 impl OpId {
-    /// Before every item.
+    /// An op id below that of every item.
     pub const ZERO: OpId = OpId(0);
-    /// Behind every item.
+    /// The upper bound of all op ids.
     pub const MAX: OpId = OpId(u64::MAX);
 
-    /// Names an item. The serial is cut to its 40 bits: callers refuse larger ones before they come here.
+    /// Creates an op id. The serial is truncated to 40 bits, so callers must reject larger ones first.
     #[must_use]
     pub const fn new(epoch: Epoch, serial: u64) -> OpId {
         OpId(((epoch.0 as u64) << SERIAL_BITS) | (serial & SERIAL_MAX))
     }
 
-    /// The op id of a stored version.
+    /// Returns the op id of a stored version.
     #[must_use]
     pub const fn from_version(version: u64) -> OpId {
         OpId(version)
     }
 
-    /// The version under which values of this item are stored.
+    /// Returns the version under which the item's values are stored.
     #[must_use]
     pub const fn version(self) -> u64 {
         self.0
     }
 
-    /// The epoch in which the item was made.
+    /// Returns the epoch in which the item was created.
     #[must_use]
     pub const fn epoch(self) -> Epoch {
         Epoch((self.0 >> SERIAL_BITS) as u32)
     }
 
-    /// The item's place in its epoch, from 1.
+    /// Returns the item's sequence number within its epoch, starting at 1.
     #[must_use]
     pub const fn serial(self) -> u64 {
         self.0 & SERIAL_MAX
     }
 }
 
-/// A moment on the driver's monotonic clock, in microseconds. Only timeouts and the ages of stale reads depend on it: these must count
-/// the time for which the machine was suspended (`CLOCK_BOOTTIME`).
+/// A point in time on the driver's monotonic clock, in microseconds. Only timeouts and the ages of stale
+/// reads depend on it. For the ages, the clock must include the time during which the machine was suspended
+/// (`CLOCK_BOOTTIME`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// The moment this many microseconds later.
+    /// Returns the moment `micros` microseconds later.
     #[must_use]
     pub const fn after_micros(self, micros: u64) -> Moment {
         Moment(self.0.saturating_add(micros))
     }
 
-    /// Microseconds from `earlier` to this moment, none if it is not earlier.
+    /// Returns the microseconds from `earlier` to this moment, or zero if `earlier` is later.
     #[must_use]
     pub const fn micros_since(self, earlier: Moment) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Names a record handed to the driver for storing; rising by one from 1 in each run of the replica.
+/// Identifies a record submitted to the driver for storage. Ids are consecutive and start at 1 in each run of
+/// the replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(pub u64);
 
-/// The driver's own name for a request, given back with the answer. The core never looks into it.
+/// The driver's identifier for a request, which is returned with the result. It is opaque to the core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// A hash of a key. Two keys of one hash cost waiting, never a wrong answer.
+/// A hash of a key. A collision can delay a read but never causes a wrong result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
-/// A sum of hashes of `(op id, key, value)`, in which order does not matter. The driver computes an item's digest over what it is
-/// about to store, not over what it was told: else the comparison would compare nothing.
+/// An order-independent sum of hashes of `(op id, key, value)`. The driver must compute an item's digest from
+/// the data that it is about to store, rather than copy the digest that it received; otherwise the comparison
+/// would detect nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u64);
 
 impl Digest {
-    /// This digest with another one folded in.
+    /// Returns the sum of this digest and `other`.
     #[must_use]
     pub const fn with(self, other: Digest) -> Digest {
         Digest(self.0.wrapping_add(other.0))
     }
 }
 
-/// The end of what a member knows to be final and holds without a gap.
+/// The applied index: the end of the gap-free prefix of items that a member stores and knows to be committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Applied {
-    /// Every item up to here is final and held.
+    /// The op id up to which every item is committed and stored.
     pub op: OpId,
     /// The digest of all items up to `op`.
     pub digest: Digest,
-    /// The shard's time (milliseconds) at `op`: expiry may be acted upon up to it.
+    /// The shard's time at `op`, in milliseconds. Expiry may be acted upon up to this time.
     pub time: u64,
 }
 
-/// A durable promise to follow one manager and to take nothing of a lower one. The manager's boot nonce is part of it: a manager
-/// that restarted is another one.
+/// A durable promise to follow one manager and to reject all managers of lower epochs. It includes the
+/// manager's boot nonce, so a manager that has restarted counts as a different one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Promise {
     /// The epoch.
     pub epoch: Epoch,
-    /// Its manager.
+    /// The epoch's manager.
     pub manager: StoreId,
-    /// Drawn by the manager's driver at every start.
+    /// The manager's boot nonce, which its driver draws at every start.
     pub nonce: u64,
 }
 
-/// Names one transfer of data between two members: the receiver's boot nonce and a number rising within that run.
+/// Identifies a transfer between two members by the receiver's boot nonce and a counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId {
     /// The receiver's boot nonce.
     pub nonce: u64,
-    /// Rising within the receiver's run.
+    /// A counter that increases within one run of the receiver.
     pub number: u64,
 }
 
-/// Whether a member's data counts.
+/// Whether a member's data is complete, so that the member counts in majorities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ReplicaState {
-    /// It holds all it ever acknowledged.
+    /// The member stores everything that it ever acknowledged.
     #[default]
     Complete,
-    /// Its data was lost or is not trusted (quarantined by a digest, or a cut log in a weaker
-    /// durability class). It keeps its promises and counts nowhere until its applied index has
-    /// passed `until`: the leader's highest op when the rebuilding started ([`OpId::MAX`]: not
-    /// known yet).
+    /// The member's data was lost or is not trusted, because of a digest mismatch or a truncated log in a
+    /// weaker durability class. The member keeps its promises, but counts in no majority until its applied
+    /// index reaches `until`.
     Rebuilding {
-        /// Where it counts again.
+        /// The leader's highest op id when the rebuild started, or [`OpId::MAX`] if that is not known yet.
         until: OpId,
     },
 }

@@ -1,4 +1,4 @@
-//! The follower: stores items, takes commit indexes, answers promises.
+//! The follower role: storing items, accepting commit indexes and replying to gathers.
 
 use crate::core::Core;
 use crate::durable::Record;
@@ -10,22 +10,22 @@ use crate::mutations::Rule;
 use crate::records::Pending;
 use crate::types::{Epoch, OpId, Promise, RecordId, ReplicaState, StoreId};
 
-/// A follower asks for about so many items at a time.
+/// The approximate maximum number of missing items that a follower requests at a time.
 const MISSING_ITEMS_MAX: u64 = 1024;
 
-/// What a gather finds.
+/// The response to a requested promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PromiseVerdict {
-    /// Promise it.
+    /// The epoch is higher than the current promise, so make the new promise.
     New,
-    /// Promised already: answer again.
+    /// The same promise was already made, so reply again.
     Again,
-    /// Something higher, or another manager of the same epoch, has the promise.
+    /// The member has promised a higher epoch, or another manager of the same epoch.
     Refuse,
 }
 
 impl Core {
-    /// How a requested promise relates to the one made.
+    /// Compares a requested promise with the current one.
     pub(crate) fn asked_promise(&self, promise: Promise) -> PromiseVerdict {
         if promise.epoch > self.promise.epoch {
             return PromiseVerdict::New;
@@ -39,7 +39,8 @@ impl Core {
         out.send(to, Message::Refused { epoch, promised: self.promise.epoch });
     }
 
-    /// The answer to a gather: what is here, told only when the promise, and all before it, is durable.
+    /// Builds the reply to a gather from the local log. It may be sent only when the promise and all earlier
+    /// records are durable.
     pub(crate) fn promised(&self, promise: Promise) -> Promised {
         Promised {
             promise,
@@ -53,7 +54,7 @@ impl Core {
     pub(crate) fn answer_gather(&self, from: StoreId, gather: &Gather, out: &mut Effects) {
         let mut answer = self.promised(gather.promise);
         if !self.config.holds(Rule::PromiseBehindWrites) {
-            // The broken way: the answer overtakes writes that are still queued, and does not tell of them.
+            // With the rule disabled, the reply overtakes writes that are still queued and omits them.
             answer.tail.retain(|item| {
                 item.op.epoch() != self.log.epoch
                     || self.log.slot(item.op.serial()).is_some_and(|slot| slot.is(DURABLE))
@@ -64,7 +65,7 @@ impl Core {
         self.send_behind(from, Message::Promised(Box::new(answer)), self.promise_record, out);
     }
 
-    /// Stores an item of the leader.
+    /// Stores an item received from the leader.
     pub(crate) fn write(
         &mut self,
         from: StoreId,
@@ -114,7 +115,7 @@ impl Core {
         }
     }
 
-    /// Takes an announced commit index, if it is of the epoch that this replica has adopted.
+    /// Accepts an announced commit index if it belongs to the epoch that this replica has adopted.
     pub(crate) fn commit_index(&mut self, epoch: Epoch, commit_index: OpId, out: &mut Effects) {
         if self.in_epoch(epoch) || !self.config.holds(Rule::CommitIndexNeedsEpoch) {
             self.receive_commit_index(commit_index, None);
@@ -122,7 +123,7 @@ impl Core {
         }
     }
 
-    /// What this member holds, for its leader.
+    /// Builds the `Hello` message that reports what this member stores.
     pub(crate) fn hello(&self) -> Message {
         Message::Hello(Box::new(Hello {
             promised: self.promise.epoch,
@@ -133,12 +134,12 @@ impl Core {
         }))
     }
 
-    /// Says hello once everything so far is durable.
+    /// Sends a `Hello` once all records so far are durable.
     pub(crate) fn say_hello(&self, to: StoreId, out: &mut Effects) {
         self.send_behind(to, self.hello(), self.records.last(), out);
     }
 
-    /// The serials missing up to `target`, as ranges.
+    /// Returns the serials missing up to `target`, as inclusive ranges.
     pub(crate) fn holes(&self, target: u64) -> impl Iterator<Item = (u64, u64)> {
         let held = |serial: u64| self.log.slot(serial).is_some_and(|slot| slot.is(crate::log::HELD));
         let mut serials = (self.log.durable_serial().max(self.log.base()) + 1..=target).peekable();
@@ -152,8 +153,9 @@ impl Core {
         })
     }
 
-    /// Asks the leader for what is missing up to a serial: all of it at once. A store that was slowed for a second lacks every few items, and one hole
-    /// after the other would be filled more slowly than new ones come.
+    /// Asks the leader for the missing items up to serial `upto`, requesting the gaps together. A store that
+    /// stalled for a second has a gap every few items, and filling one gap at a time would be slower than new
+    /// gaps appear.
     pub(crate) fn report_missing(&self, upto: u64, out: &mut Effects) {
         let (epoch, mut items) = (self.log.epoch, 0);
         for (first, last) in self.holes(upto) {
@@ -165,12 +167,12 @@ impl Core {
         }
     }
 
-    /// Whether nothing of this member waits for its disk.
+    /// Returns whether all records are durable and the member is not rebuilding.
     pub(crate) fn quiet(&self) -> bool {
         self.records.all_durable() && self.replica_state == ReplicaState::Complete
     }
 
-    /// Whether the record is durable already.
+    /// Returns whether `record` is durable.
     pub(crate) fn is_durable(&self, record: RecordId) -> bool {
         self.records.is_durable(record)
     }

@@ -17,15 +17,15 @@ use crate::records::Pending;
 use crate::role::progress::{Progress, ProgressState};
 use crate::types::{Digest, Moment, OpId, Promise, StoreId};
 
-/// Marks a slot that is in another one's list of waiters.
+/// The flag for a slot that is in another slot's list of waiters.
 pub(crate) const WAITING: u8 = 8;
 
-/// Which replicas hold an item durably.
+/// The replicas that store an item durably.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holders {
-    /// Whether the leader itself does.
+    /// Whether the leader stores the item.
     pub leader: bool,
-    /// How many of the other members do.
+    /// The number of other members that store the item.
     pub others: usize,
 }
 
@@ -33,7 +33,8 @@ pub struct Holders {
 pub(crate) struct Leader {
     pub(crate) promise: Promise,
     pub(crate) membership: Membership,
-    /// All replicas that are fed, this one too. The position is the bit in a slot's mask.
+    /// The progress of all replicas that receive items, including this one. A replica's index is its bit in a
+    /// slot's acknowledgement mask.
     pub(crate) peers: Vec<Progress>,
     pub(crate) me: usize,
     pub(crate) voters: u32,
@@ -42,7 +43,7 @@ pub(crate) struct Leader {
     pub(crate) next: u64,
     /// Serials up to this one are committed.
     pub(crate) committed: u64,
-    /// The highest committed serial: above `committed` while lanes overtake each other.
+    /// The highest committed serial. It is above `committed` while items commit out of order across lanes.
     pub(crate) highest: u64,
     pub(crate) commit_digest: Digest,
     /// The time of the last item.
@@ -52,10 +53,11 @@ pub(crate) struct Leader {
     pub(crate) digests: Digests,
     pub(crate) wants_capacity: bool,
     pub(crate) draining: Option<StepDown>,
-    /// The commit index that was last told by itself, and when.
+    /// The commit index last sent in a separate message. `told_at` is the time of sending.
     pub(crate) told_commit: OpId,
     pub(crate) told_at: Moment,
-    /// When something was committed, or the first item of a quiet time was proposed.
+    /// The time at which the commit index last advanced, or at which the first item after an idle period was
+    /// proposed.
     pub(crate) moved: Moment,
     work: Vec<u64>,
 }
@@ -106,7 +108,8 @@ impl Leader {
 
     pub(crate) fn set_learners(&mut self, learners: &Members, now: Moment) {
         let voters = &self.membership.new;
-        // Bits of former learners are not given to others within an epoch: an acknowledgement must not change its owner.
+        // The bit of a removed learner is not reused within an epoch, so that its acknowledgements are never
+        // attributed to another member.
         for peer in &mut self.peers {
             peer.dropped = !peer.voter && !learners.contains(peer.id);
         }
@@ -118,7 +121,7 @@ impl Leader {
         }
     }
 
-    /// The commit index.
+    /// Returns the commit index.
     pub(crate) fn commit_index(&self, log: &Log) -> OpId {
         if self.committed == 0 {
             log.basis_end.max(log.applied.op)
@@ -127,7 +130,7 @@ impl Leader {
         }
     }
 
-    /// The highest committed op, gaps or not.
+    /// Returns the highest committed op id, even if there are uncommitted items below it.
     pub(crate) fn highest_committed(&self, log: &Log) -> OpId {
         if self.highest == 0 { self.commit_index(log) } else { OpId::new(self.promise.epoch, self.highest) }
     }
@@ -180,7 +183,7 @@ impl Leader {
         Some(why)
     }
 
-    /// Whether one more proposal would be accepted now.
+    /// Checks whether one more proposal would be accepted now.
     pub(crate) fn capacity(&mut self, core: &Core) -> Result<(), Refusal> {
         if self.draining.is_some() {
             return Err(Refusal::Draining);
@@ -195,7 +198,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Whether a majority, this replica included, has capacity for one more item. If so, followers
+    /// Returns whether a majority that includes this replica has room for one more item. If so, followers
     /// with full windows are demoted to catch-up.
     fn reserve_capacity(&mut self, core: &Core) -> bool {
         let window = core.config.window_items as u64;
@@ -234,7 +237,7 @@ impl Leader {
         let acks =
             if op.epoch() == epoch { core.log.slot(op.serial()).map_or(0, |slot| slot.acks) } else { 0 };
         let holds = |position: usize, peer: &Progress| {
-            // A replica in this epoch has adopted its basis: all that is final of the former
+            // A replica in this epoch has adopted its basis, so it has every committed item of the earlier
             // epochs.
             let stands = matches!(
                 peer.state,
@@ -255,7 +258,8 @@ impl Leader {
         reads.iter().copied().find(|read| !self.is_committed(log, *read))
     }
 
-    /// Serials of the epoch are durable at a member.
+    /// Records that the serials `first..=last` are durable on the member at `position`, and commits the items
+    /// that now have a majority.
     pub(crate) fn acked(
         &mut self,
         core: &mut Core,
@@ -266,7 +270,7 @@ impl Leader {
     ) {
         let bit = 1 << position;
         let last = last.min(self.next - 1);
-        // Of what is committed, and of the member's prefix, nothing is left to count.
+        // Skip the serials that are both committed and within the member's acknowledged prefix.
         let counted = core.log.base().max(self.committed.min(self.peers[position].acked));
         for serial in first.max(counted + 1)..=last {
             let Some(slot) = core.log.slot_mut(serial) else { break };
@@ -293,7 +297,8 @@ impl Leader {
         }
     }
 
-    /// A serial has its majority: it commits, and then what waited for it, unless it waits for another itself.
+    /// Commits a serial that has reached a majority, and then the items that were waiting for it. An item
+    /// with an uncommitted dependency waits for that dependency instead.
     fn settle(&mut self, core: &mut Core, serial: u64, out: &mut Effects) {
         self.work.push(serial);
         while let Some(serial) = self.work.pop() {
@@ -308,7 +313,7 @@ impl Leader {
                 let head = log
                     .slot_mut(unmet.serial())
                     .map(|other| std::mem::replace(&mut other.first_waiter, serial));
-                // An item only reads lower ops, which are in memory until they are committed.
+                // An item depends only on lower op ids, which stay in memory until they are committed.
                 if let (Some(head), Some(slot)) = (head, log.slot_mut(serial)) {
                     slot.next_waiter = head;
                     slot.flags |= WAITING;
@@ -352,7 +357,7 @@ impl Leader {
         core.advance_applied(out);
     }
 
-    /// Drops what every fed replica has, except for the newest items.
+    /// Evicts the items that all streaming replicas have acknowledged, except for the newest `retain_items`.
     fn trim(&mut self, core: &mut Core) {
         let window = core.config.window_items;
         let mut upto = self.committed.min(core.log.durable_serial());
@@ -360,7 +365,8 @@ impl Leader {
             match peer.state {
                 _ if position == self.me || peer.dropped => {}
                 ProgressState::Streaming => upto = upto.min(peer.acked),
-                // A member on its way back finds the items behind its target still here, as long as the window holds them.
+                // Keep the items after the target of a member that is catching up, as long as they fit in the
+                // window.
                 ProgressState::Resuming { upto: target } if core.log.len() < window => {
                     upto = upto.min(target);
                 }

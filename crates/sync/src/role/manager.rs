@@ -1,4 +1,4 @@
-//! The manager: gathers promises, freezes the basis, brings a majority into the epoch.
+//! The manager role: gathering promises, freezing the basis, and having a majority adopt the epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +16,16 @@ pub(crate) struct Manager {
     pub(crate) promise: Promise,
     pub(crate) membership: Membership,
     answers: BTreeMap<StoreId, Promised>,
-    /// Frozen before the first adopt message leaves, the own one included.
+    /// The basis, which is frozen before the first adopt message is sent, including the manager's own.
     pub(crate) basis: Option<Basis>,
-    /// The replicas that have adopted the epoch and count.
+    /// The replicas that have adopted the epoch and count in majorities.
     pub(crate) adopted: BTreeSet<StoreId>,
     started: Moment,
     resent: Moment,
 }
 
 impl Manager {
-    /// Begins to gather. The own answer comes when the own promise is durable.
+    /// Starts gathering promises. The manager's own reply is added when its promise is durable.
     pub(crate) fn begin(core: &Core, now: Moment, membership: Membership, out: &mut Effects) -> Manager {
         let manager = Manager {
             promise: core.promise,
@@ -49,7 +49,8 @@ impl Manager {
         }
     }
 
-    /// A member's promise with its tail. True: the basis is frozen now (or, with the rule switched off, made again).
+    /// Records a member's promise and tail. Returns true if this froze the basis or, with `Rule::FrozenBasis`
+    /// disabled, recomputed it.
     pub(crate) fn promised(&mut self, core: &Core, now: Moment, from: StoreId, answer: Promised) -> bool {
         let counts =
             answer.replica_state == ReplicaState::Complete || !core.config.holds(Rule::RebuildingCountsNot);
@@ -61,7 +62,8 @@ impl Manager {
         self.freeze(core, now)
     }
 
-    /// Freezes the basis when a majority has answered and the rest has had its grace.
+    /// Freezes the basis once all members have replied, or a majority has and the grace period is over.
+    /// Returns true if this call froze it.
     pub(crate) fn freeze(&mut self, core: &Core, now: Moment) -> bool {
         if self.basis.is_some() && core.config.holds(Rule::FrozenBasis) {
             return false;
@@ -75,7 +77,7 @@ impl Manager {
         true
     }
 
-    /// The message that brings a member into the epoch, once the basis is frozen.
+    /// Returns the adopt message for the epoch, or `None` if the basis is not frozen yet.
     pub(crate) fn adopt_message(&self) -> Option<Adopt> {
         let basis = self.basis.as_ref()?;
         Some(Adopt {
@@ -98,8 +100,8 @@ impl Manager {
         }
     }
 
-    /// A replica has adopted the epoch. True if a majority of the new members has, this one
-    /// included.
+    /// Records that a replica has adopted the epoch. Returns true if a majority of the new members, including
+    /// this one, has adopted it.
     pub(crate) fn adopted(&mut self, core: &Core, from: StoreId, replica_state: ReplicaState) -> bool {
         if self.membership.new.contains(from)
             && (replica_state == ReplicaState::Complete || !core.config.holds(Rule::RebuildingCountsNot))

@@ -1,4 +1,5 @@
-//! follower → candidate (lost its leader) → manager (gathering, synchronising) → leader.
+//! The roles of a replica: follower → candidate (leader unreachable) → manager (gathering promises,
+//! synchronising) → leader.
 
 pub(crate) mod follower;
 pub(crate) mod leader;
@@ -8,15 +9,15 @@ pub(crate) mod progress;
 use leader::Leader;
 use manager::Manager;
 
-/// What a replica is now.
+/// The current role of a replica, with the state of that role.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
-    /// Follows the manager that it promised.
+    /// Follows the manager to which it made its promise.
     Follower,
-    /// Its leader can't be reached; the control plane was told.
+    /// A follower whose leader is unreachable. The control plane has been notified.
     Candidate,
-    /// Gathers and synchronises.
+    /// Nominated for an epoch: gathers promises and has the members adopt the basis.
     Manager(Box<Manager>),
-    /// Leads.
+    /// Orders and replicates the writes.
     Leader(Box<Leader>),
 }

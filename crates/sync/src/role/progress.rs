@@ -1,4 +1,4 @@
-//! What the leader knows of one member, and how it feeds it.
+//! The leader's record of each member's replication progress, and the logic that brings a member up to date.
 
 use crate::core::Core;
 use crate::effect::{After, Ask, Effect, Effects, Lane};
@@ -8,23 +8,23 @@ use crate::role::leader::Leader;
 use crate::short_list::ShortList;
 use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId};
 
-/// Items repeated to one member at a time.
+/// The maximum number of items resent to one member at a time.
 const RESEND_ITEMS_MAX: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProgressState {
-    /// Nothing is known: it must say hello.
+    /// The member's state is unknown until it sends a `Hello`.
     Unknown,
-    /// It was sent the basis.
+    /// The member was sent an adopt message.
     Adopting,
-    /// Its window was full.
+    /// The member was demoted to catch-up because its window was full.
     Lagging,
-    /// It fetches what is final up to this serial.
+    /// The member is fetching the committed data up to a target.
     Resuming {
-        /// The target.
+        /// The serial of the target.
         upto: u64,
     },
-    /// Items go to it as they are proposed.
+    /// The member receives items as they are proposed.
     Streaming,
 }
 
@@ -32,17 +32,17 @@ pub(crate) enum ProgressState {
 pub(crate) struct Progress {
     pub(crate) id: StoreId,
     pub(crate) voter: bool,
-    /// A learner that is not wanted any more.
+    /// Whether this is a learner that has been removed from the list of learners.
     pub(crate) dropped: bool,
     pub(crate) state: ProgressState,
-    /// Serials up to this one are durable there.
+    /// The serial up to which all items are durable on the member.
     pub(crate) acked: u64,
     pub(crate) applied: OpId,
     pub(crate) last_heard: Moment,
-    /// When something was last repeated to it.
+    /// The time at which a message was last resent to the member.
     pub(crate) resent: Moment,
     pub(crate) reachable: bool,
-    /// Its data counts, by its own last word.
+    /// Whether the member last reported that its data is complete, so that it counts in majorities.
     pub(crate) is_complete: bool,
 }
 
@@ -72,14 +72,14 @@ impl Leader {
         ShortList::of(&sources)
     }
 
-    /// The adoption that a late member needs. All of the basis is final by now, so nothing above S
-    /// is part of it.
+    /// Builds the adopt message for a member that joins the epoch late. The whole basis is committed by now,
+    /// so the message lists no items above S.
     pub(crate) fn adopt_message(&self, core: &Core, to: StoreId) -> Message {
         let applied = core.log.applied;
         Message::Adopt(Box::new(Adopt {
             promise: self.promise,
-            // S was reached in this very epoch, which skipped items that members of the basis'
-            // epoch may hold below it: none of those items is final by its position.
+            // S was reached in this epoch, which may have skipped items below S that members of the basis
+            // epoch still hold. So no item counts as committed by its position.
             basis_epoch: self.promise.epoch,
             applied,
             basis: Vec::new(),
@@ -89,7 +89,8 @@ impl Leader {
         }))
     }
 
-    /// The last item there is: of the basis, as long as nothing was proposed in this epoch.
+    /// Returns the op id of the last item, which is the end of the basis until something is proposed in this
+    /// epoch.
     fn head(&self, core: &Core) -> OpId {
         if self.next > 1 { OpId::new(self.promise.epoch, self.next - 1) } else { core.log.basis_end }
     }
@@ -112,7 +113,7 @@ impl Leader {
         }
     }
 
-    /// A member's own word on what it holds replaces ours.
+    /// Handles a `Hello`. The member's report of what it stores replaces the leader's record.
     pub(crate) fn hello(
         &mut self,
         core: &mut Core,
@@ -155,12 +156,14 @@ impl Leader {
         self.join(core, now, position, serial, out);
     }
 
-    /// Whether what follows `serial` can be repeated: its items are in memory, and their values not collected from the tree.
+    /// Returns whether the items after `serial` can be resent: they are still in memory, and their values
+    /// have not been garbage-collected from the tree.
     fn reaches(&self, core: &Core, serial: u64) -> bool {
         serial >= core.log.base() && OpId::new(self.promise.epoch, serial) >= core.floor
     }
 
-    /// Feeds a member that holds everything up to `serial`: from memory if that reaches back so far, else by a transfer.
+    /// Catches up a member that has everything up to `serial`, from memory if possible and otherwise with a
+    /// transfer.
     fn join(&mut self, core: &mut Core, now: Moment, position: usize, serial: u64, out: &mut Effects) {
         let window = core.config.window_items as u64;
         let id = self.peers[position].id;
@@ -178,7 +181,7 @@ impl Leader {
         self.peers[position].resent = now;
     }
 
-    /// Sends items again, those of a range that the member is not known to have.
+    /// Resends the items in `first..=last` that the member has not acknowledged, at most `items_max` of them.
     pub(crate) fn repeat(
         &self,
         core: &Core,
@@ -242,11 +245,12 @@ impl Leader {
         out.send(self.peers[position].id, message);
     }
 
-    /// On each tick: repeats lost messages, sends the commit index, and notices replicas that make
-    /// no progress.
+    /// Resends lost messages, sends the commit index, and detects replicas that make no progress. Called on
+    /// each tick.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let commit_index = self.commit_index(&core.log);
-        // In a short pause of a busy shard the next item tells it for nothing.
+        // Send no separate message during a short pause of a busy shard: the next item carries the commit
+        // index at no cost.
         let is_settled =
             self.next == self.committed + 1 && now.micros_since(self.moved) >= core.config.settled_micros;
         let is_due = is_settled || now.micros_since(self.told_at) >= core.config.commit_index_micros;
@@ -329,7 +333,8 @@ impl Leader {
         }
     }
 
-    /// Whether a member holds all but what is on its way to it: from then on it keeps up by itself.
+    /// Returns whether a member lacks only items that are in flight to it, so that it can keep up without a
+    /// transfer.
     pub(crate) fn is_caught_up(&self, core: &Core, position: usize) -> bool {
         let peer = &self.peers[position];
         position == self.me
@@ -340,13 +345,14 @@ impl Leader {
                 && self.lacks(position) <= core.config.window_items as u64 / 2)
     }
 
-    /// How many items a member has not acknowledged.
+    /// Returns the number of items that a member has not acknowledged.
     pub(crate) fn lacks(&self, position: usize) -> u64 {
         let last = self.next - 1;
         if position == self.me { 0 } else { last - self.peers[position].acked.min(last) }
     }
 
-    /// The lowest applied index of the members that are fed: what tombstone floors may trail.
+    /// Returns the lowest applied index among the members that receive items, which tombstone floors may
+    /// follow.
     pub(crate) fn slowest(&self, own: Applied) -> OpId {
         let fed =
             self.peers.iter().enumerate().filter(|(position, peer)| *position != self.me && !peer.dropped);
