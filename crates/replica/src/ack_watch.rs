@@ -1,4 +1,5 @@
-//! Waiting until so many members hold an item durably. The leader knows it from their acknowledgements.
+//! Lets a caller wait until `n` members store an item durably, which the leader learns from their
+//! acknowledgements.
 
 use crate::outbox::{Done, Outbox};
 use crate::replica::ShardReplica;
@@ -20,9 +21,9 @@ impl AckWatcher {
 }
 
 impl ShardReplica {
-    /// Answers `token` with the replicas that hold the item durably, by [`Done::Held`]: as soon as
-    /// enough of them do, or at `until`, whatever comes first; or by [`Done::Again`] as soon as
-    /// this replica does not lead.
+    /// Waits until the replicas in `wanted` store the item durably, or until the deadline `until`. `token`
+    /// then completes with [`Done::Held`], which reports the replicas that store the item. It completes with
+    /// [`Done::Again`] as soon as this replica is not the leader.
     pub fn watch(
         &mut self,
         now: Moment,

@@ -1,15 +1,15 @@
-//! What comes with an input of the core, and passes it by: the core sees keys and sizes, never values.
+//! The data that accompanies an input but bypasses the replication core, which never sees values.
 
 use crate::write_set::Payload;
 use bytes::Bytes;
 
-/// What came with an input, beside what the core sees of it.
+/// The data attached to an input of the core.
 #[derive(Debug, Clone)]
 pub(super) enum Attachment {
     Nothing,
-    /// Of a proposal or a write.
+    /// The writes of a proposal or of a `Write` message.
     WriteSet(Payload),
-    /// Of a piece.
+    /// The data of a transfer piece.
     Piece(Bytes),
 }
 

@@ -1,12 +1,12 @@
-//! Reading of bytes that came from a disk or another node: every step is checked, and nothing is taken on trust. An error says what was expected.
+//! Checked decoding of untrusted bytes from a disk or another node. Each error describes what was expected.
 
 use bytes::Bytes;
 use kvorum_sync::OpId;
 
-/// What was expected and not found.
+/// A decoding error: a description of what was expected but not found.
 pub(crate) type Expected = &'static str;
 
-/// Bytes that are taken from the front.
+/// A cursor that consumes bytes from the front of a buffer.
 pub(super) struct Reader<'b> {
     whole: &'b Bytes,
     at: usize,
@@ -25,7 +25,7 @@ impl<'b> Reader<'b> {
         self.left() == 0
     }
 
-    /// Everything must have been read.
+    /// Fails unless all bytes have been consumed.
     pub(super) fn end(&self) -> Result<(), Expected> {
         if self.is_done() { Ok(()) } else { Err("the end") }
     }
@@ -37,25 +37,25 @@ impl<'b> Reader<'b> {
         Ok(slice)
     }
 
-    /// As [`Reader::slice`], sharing the memory.
+    /// Like [`Reader::slice`], but returns `Bytes` that share the buffer.
     pub(super) fn bytes(&mut self, length: usize, expected: Expected) -> Result<Bytes, Expected> {
         let slice = self.slice(length, expected)?;
         Ok(self.whole.slice_ref(slice))
     }
 
-    /// Bytes with their length before them.
+    /// Reads a length-prefixed byte string.
     pub(super) fn counted(&mut self, expected: Expected) -> Result<Bytes, Expected> {
         let slice = self.counted_slice(expected)?;
         Ok(self.share(slice))
     }
 
-    /// As [`Reader::counted`], borrowed.
+    /// Like [`Reader::counted`], but returns a borrowed slice.
     pub(super) fn counted_slice(&mut self, expected: Expected) -> Result<&'b [u8], Expected> {
         let length = self.count(1, expected)?;
         self.slice(length, expected)
     }
 
-    /// A part of what is read, sharing the memory.
+    /// Converts a slice of the buffer into `Bytes` without copying.
     pub(super) fn share(&self, slice: &'b [u8]) -> Bytes {
         self.whole.slice_ref(slice)
     }
@@ -92,7 +92,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    /// A number of up to ten bytes, seven bits in each, the lowest first.
+    /// Reads a varint: up to ten bytes with seven bits each, least significant first.
     pub(super) fn varint(&mut self, expected: Expected) -> Result<u64, Expected> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -109,8 +109,8 @@ impl<'b> Reader<'b> {
         Err(expected)
     }
 
-    /// How many elements follow, of at least this many bytes each: never more than the rest of the
-    /// input can hold, so that a bad length allocates nothing.
+    /// Reads the number of elements in a list whose elements take at least `bytes_each` bytes. Fails if the
+    /// remaining input cannot hold that many, so that a corrupt length causes no allocation.
     pub(super) fn count(&mut self, bytes_each: usize, expected: Expected) -> Result<usize, Expected> {
         let count = usize::try_from(self.varint(expected)?).map_err(|_| expected)?;
         if count.checked_mul(bytes_each).is_some_and(|bytes| bytes <= self.left()) {
@@ -120,7 +120,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    /// A list with its length before it.
+    /// Reads a length-prefixed list, decoding each element with `one`.
     pub(super) fn list<T>(
         &mut self,
         bytes_each: usize,
@@ -132,7 +132,7 @@ impl<'b> Reader<'b> {
     }
 }
 
-/// Adds a number as [`Reader::varint`] reads it.
+/// Appends a varint in the format of [`Reader::varint`].
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -141,7 +141,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Adds bytes with their length before them.
+/// Appends a length-prefixed byte string.
 pub(super) fn put_counted(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

@@ -1,40 +1,44 @@
-//! Limits and times of a member.
+//! The limits and timeouts of a replica.
 
 use crate::mutations::ReplicaRule;
 use kvorum_sync::Config;
 
-/// Values of items that a leader has in flight when it takes one more, at most.
+/// The upper bound on the bytes of values that a leader may have in flight and still accept another item.
 pub const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// Values that wait for an adoption: of the items that a leader had in flight, and of as many before them that the others did not know yet to be
-/// committed.
+/// The limit on the bytes of values staged for an adoption. It covers the items that a leader had in flight,
+/// and as many earlier ones that the other members did not yet know to be committed.
 pub const STAGED_BYTES_MAX: usize = 512 << 20;
 
-/// Plain numbers, each with its unit in its name. Those of the core are to be the same on all members.
+/// The settings of a replica. Each is a plain number with its unit in its name. The core's settings should be
+/// the same on all members.
 #[derive(Debug, Clone)]
 pub struct ReplicaConfig {
-    /// Of the replication core.
+    /// The settings of the replication core.
     pub core: Config,
-    /// Values of items that are proposed and not committed yet: above it a leader takes no proposal.
+    /// The limit on the values of items that are proposed but not yet committed. A leader that has reached it
+    /// refuses proposals.
     pub window_bytes: usize,
-    /// Values of items kept in memory to be repeated to those who lack them, the ones in flight included.
+    /// The limit on the item values cached for resending to members that lack them, including the items in
+    /// flight.
     pub recent_bytes: usize,
-    /// Data of one piece of a transfer, unless a single entry is larger.
+    /// The size of one transfer piece, unless a single entry is larger.
     pub piece_bytes: usize,
-    /// Values that wait for an adoption: the others have them, whatever memory this store may take.
+    /// The limit on the values staged for an adoption. It is independent of this store's memory budget,
+    /// because other members have already accepted these values.
     pub staged_bytes_max: usize,
     /// The tombstone grace period: tombstones are kept at least this long, unless all members are
     /// known to have them. A replica that was away for less can still receive them.
     pub tombstone_micros: u64,
-    /// How long an applied index's record may wait for others to become durable together.
+    /// How long the record of an applied index may wait to be synced together with other records.
     pub lazy_micros: u64,
-    /// Rules switched off, to show that their absence is noticed.
+    /// The rules that are disabled, to show that the tests detect their absence.
     #[cfg(feature = "mutations")]
     pub mutations: crate::mutations::ReplicaMutations,
 }
 
 impl ReplicaConfig {
-    /// Limits for a store that may take so much memory, over all its shards.
+    /// Returns the limits for a store whose memory budget, across all its shards, is `memory_bytes`.
     pub fn for_memory(memory_bytes: u64) -> ReplicaConfig {
         let share = |part: u64, least: usize, most: usize| {
             usize::try_from(memory_bytes / part).unwrap_or(most).clamp(least, most)
@@ -52,13 +56,13 @@ impl ReplicaConfig {
         }
     }
 
-    /// Whether a rule holds: always, outside tests with the `mutations` feature.
+    /// Returns whether `rule` is enabled. Only tests with the `mutations` feature can disable a rule.
     #[cfg(feature = "mutations")]
     pub(super) const fn holds(&self, rule: ReplicaRule) -> bool {
         self.mutations.holds(rule)
     }
 
-    /// Whether a rule holds: always, outside tests with the `mutations` feature.
+    /// Returns whether a rule is enabled, which is always the case without the `mutations` feature.
     #[cfg(not(feature = "mutations"))]
     #[inline]
     #[expect(clippy::unused_self, reason = "this build asks its settings")]

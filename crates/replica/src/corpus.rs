@@ -1,4 +1,5 @@
-//! What the readers of a shard's bytes are tried with: a target of `fuzz/`, a name, and the bytes.
+//! The seed corpus for fuzzing this crate's decoders. Each entry consists of a target in `fuzz/`, a name and
+//! the bytes.
 
 use crate::hard_state::HardState;
 use crate::write_set::{Payload, WriteSet};
@@ -15,7 +16,7 @@ const WAYS: [(&str, TransferKind); 3] = [
     ("piece-files", TransferKind::Files),
 ];
 
-/// Messages, and the bytes that are stored or sent beside messages.
+/// Returns sample encodings of the messages, and of the data that is stored or attached to messages.
 pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut writes = WriteSet::new();
     writes.put(b"\x10key", b"value", Attributes { expires_at: Some(1 << 40), tag: 3 });
@@ -46,7 +47,7 @@ pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     all
 }
 
-/// Whether bytes of this name are what it says.
+/// Returns whether `bytes` decode successfully as the kind of data that `name` denotes.
 pub fn is_read(name: &str, bytes: &Bytes) -> bool {
     match name {
         "row" => HardState::decode(bytes).is_ok(),

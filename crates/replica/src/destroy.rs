@@ -1,4 +1,4 @@
-//! What a store keeps of a shard whose group it has left: nothing but its promise.
+//! Removal of a replica after its store has left the shard's group. Only the promise is kept.
 
 use crate::recovery::{ReplicaParts, own_tree};
 use crate::replica::ShardReplica;
@@ -10,15 +10,18 @@ use kvorum_engine::{Batch, Durability, TreeSettings};
 use kvorum_sync::{Epoch, OpId, Record, ReplicaState};
 
 impl ShardReplica {
-    /// Removes the data of a shard of which this store is no member any more. The promise stays,
-    /// and with it the mark that no data is behind it: if the store becomes a member again, it
-    /// counts nowhere before it has everything. `known`: the last epoch of the map that says so; if
-    /// the replica followed a later one, the map is older than its membership, and nothing is done.
-    /// Answers whether there was something. The replica must not be open. Blocks; if it is
-    /// interrupted anywhere, it may be done again.
+    /// Removes the data of a shard of which this store is no longer a member. Returns whether there was
+    /// anything to remove.
+    ///
+    /// The promise is kept and the replica is marked as rebuilding, so that if the store becomes a member
+    /// again, it counts in no majority until it has caught up. `known` is the last epoch in the cluster map
+    /// that shows the removal. If the replica has promised a later epoch, the map is out of date and nothing
+    /// is removed.
+    ///
+    /// The replica must not be open. This call blocks, and can be repeated if it is interrupted at any point.
     ///
     /// # Errors
-    /// What the store refuses.
+    /// Returns any error from the store.
     pub fn destroy(parts: &ReplicaParts, known: Epoch) -> Result<bool> {
         let Some(mut row) = parts.rows.read(parts.shard)? else { return Ok(false) };
         if row.promise.epoch > known {
@@ -38,7 +41,7 @@ impl ShardReplica {
         row.tree = empty.id();
         let mut batch = Batch::new();
         parts.rows.put(&mut batch, parts.shard, &row);
-        // From here on the old tree belongs to no replica.
+        // Once this write is durable, the old tree belongs to no replica.
         parts.store.write_reserved(&batch, Durability::Synced)?.wait()?;
         own_tree(parts, Some(&row))?;
         Ok(true)

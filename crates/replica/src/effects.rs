@@ -1,4 +1,4 @@
-//! Carrying out what the core wants.
+//! Executes the effects that the replication core produces.
 
 use crate::attachment::Attachment;
 use crate::mutations::ReplicaRule;
@@ -106,7 +106,7 @@ impl ShardReplica {
     ) {
         let payload = match &message {
             Message::Write { item, .. } => {
-                // A proposal goes out with what it was made of.
+                // A new proposal is sent with its own payload if that is not in the cache.
                 let known = self.recent.get(item.op).or(beside.writes().filter(|_| self.proposing.is_some()));
                 let Some(payload) = known else {
                     self.repeats.push((to, lane, message));

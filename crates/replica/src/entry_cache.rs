@@ -1,4 +1,4 @@
-//! Values of a leader's last items, so that they can be repeated without the disk.
+//! A cache of the values of a leader's latest items, so that they can be resent without reading the disk.
 
 use crate::write_set::Payload;
 use kvorum_sync::OpId;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub(super) struct EntryCache {
     payloads: BTreeMap<OpId, Payload>,
     bytes: usize,
-    /// Bytes above the commit index.
+    /// The size of the cached values above the commit index.
     flight_bytes: usize,
     commit_index: OpId,
 }
@@ -24,13 +24,13 @@ impl EntryCache {
         self.payloads.get(&op)
     }
 
-    /// Bytes of items that are not known to be committed.
+    /// Returns the size in bytes of the items that are not known to be committed.
     pub(super) fn flight_bytes(&self) -> usize {
         self.flight_bytes
     }
 
-    /// Everything up to this index is committed; drops what is beyond the limits, the oldest first,
-    /// but nothing in flight.
+    /// Records the commit index, and evicts the oldest committed items until the cache is within the limits.
+    /// Items in flight are never evicted.
     pub(super) fn committed(&mut self, commit_index: OpId, (items_max, bytes_max): (usize, usize)) {
         if commit_index > self.commit_index {
             use std::ops::Bound::{Excluded, Included};

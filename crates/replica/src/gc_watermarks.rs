@@ -1,5 +1,5 @@
-//! Up to which version compaction may purge a replica's tree. Invariant: a watermark never passes
-//! the durable applied index, because items above it may yet be retracted.
+//! The GC watermarks: the versions up to which compaction may purge a replica's tree. A watermark never
+//! passes the durable applied index, because items above it may still be retracted.
 
 use kvorum_sync::{Moment, OpId};
 use std::collections::VecDeque;
@@ -11,14 +11,14 @@ const GAP_FRACTION: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct GcWatermarks {
-    /// The applied index of the last durable record of it, and the shard's time there.
+    /// The highest applied index whose record is durable. `time_ms` is the corresponding shard time.
     durable: OpId,
     pub(super) time_ms: u64,
-    /// The durable applied index at moments gone by, the oldest first.
+    /// Samples of the durable applied index over time, oldest first.
     samples: VecDeque<(Moment, OpId)>,
-    /// What the tree's history was cut at.
+    /// The version up to which the tree's history may have been purged.
     pub(super) history: OpId,
-    /// Up to where the tree may have dropped tombstones.
+    /// The version up to which the tree may have purged tombstones.
     pub(super) tombstones: OpId,
 }
 
@@ -29,18 +29,18 @@ impl GcWatermarks {
         }
     }
 
-    /// What the tree's history was cut at.
+    /// Returns the version up to which the tree's history may have been purged.
     pub(super) fn history(&self) -> OpId {
         self.history
     }
 
-    /// Up to where the tree may have dropped tombstones.
+    /// Returns the version up to which the tree may have purged tombstones.
     pub(super) fn tombstones(&self) -> OpId {
         self.tombstones
     }
 
-    /// The floors of a tree that is new here, and of which no history at or below `history` is given out: it may have been cut elsewhere, or in an
-    /// earlier run.
+    /// Returns the watermarks for a tree that was just opened or installed. History at or below `history` is
+    /// not served, because it may have been purged on another node or before a restart.
     pub(super) fn of_tree(history: OpId) -> GcWatermarks {
         GcWatermarks { history, ..GcWatermarks::default() }
     }
@@ -65,7 +65,7 @@ impl GcWatermarks {
         }
     }
 
-    /// The applied index that was durable so long ago.
+    /// Returns the applied index that was durable `micros` microseconds ago.
     pub(super) fn aged(&self, now: Moment, micros: u64) -> OpId {
         let old = self.samples.iter().rev().find(|(at, _)| now.micros_since(*at) >= micros);
         old.map_or(OpId::ZERO, |(_, op)| *op)
@@ -78,8 +78,8 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// The samples were halved whenever there were 128, so under steady writes only the very first one grew
-    /// older than eight minutes: followers never dropped a tombstone.
+    /// Regression: the samples were halved whenever there were 128 of them, so under steady writes only the
+    /// first one grew older than eight minutes, and followers never purged a tombstone.
     #[test]
     fn under_steady_writes_a_watermark_is_never_early_and_at_most_a_tenth_late() {
         let periods = [5, 600, 36 * 3600];

@@ -1,4 +1,5 @@
-//! The state of a member that is not in its notes: one entry of the system tree, written in the same batch as what it belongs to.
+//! The durable state of a replica, apart from its notes. It is one entry in the system tree, written in the
+//! same batch as the changes that it describes.
 
 use crate::bytes_in::{Expected, Reader, put_u64};
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 const FORMAT: u8 = 1;
 
-/// See the crate `kvorum_sync`, `Durable`.
+/// The stored form of `kvorum_sync::Durable` without the tail, plus the replica's tree and GC watermarks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) promise: Promise,
@@ -18,11 +19,11 @@ pub(super) struct HardState {
     pub(super) basis_end: OpId,
     pub(super) applied: Applied,
     pub(super) replica_state: ReplicaState,
-    /// The tree that holds the member's data; others that bear the shard's name are half-made or done with.
+    /// The tree that holds the replica's data. Other trees named after the shard are incomplete or obsolete.
     pub(super) tree: TreeId,
-    /// Items at or below came without notes, or their notes may be gone.
+    /// Items at or below this op id were received without notes, or their notes may have been purged.
     pub(super) floor: OpId,
-    /// Tombstones up to here may have been missing in what came as files.
+    /// Tombstones up to this op id may have been missing from transferred files.
     pub(super) gc_floor: OpId,
 }
 
@@ -78,7 +79,7 @@ impl HardState {
         Ok(HardState { promise, epoch, basis_end, applied, replica_state, tree, floor, gc_floor })
     }
 
-    /// What a record means, but for the tail.
+    /// Applies `record` to this state, ignoring its changes to the tail.
     pub(super) fn apply(&mut self, record: &Record) {
         match record {
             Record::Item(_) => {}
@@ -102,7 +103,7 @@ impl HardState {
         }
     }
 
-    /// What the core starts from; the tail is read from the notes.
+    /// Returns the state from which the core recovers, without the tail, which is read from the notes.
     pub(super) fn durable(&self) -> Durable {
         Durable {
             promise: self.promise,
@@ -115,20 +116,20 @@ impl HardState {
     }
 }
 
-/// The states of all members of a store. Cheap to clone.
+/// The durable states of all replicas in a store. Cheap to clone.
 #[derive(Clone)]
 pub struct HardStates(Arc<System>);
 
 impl HardStates {
-    /// Of a store that is not opened as a node.
+    /// Opens the replica states of a store that is not opened as a node.
     ///
     /// # Errors
-    /// What can't be read of its state.
+    /// Fails if the store's system tree cannot be read.
     pub fn open(store: &Store) -> Result<HardStates> {
         Ok(HardStates(Arc::new(System::open(store)?.0)))
     }
 
-    /// The rows of the store that this is the system tree of.
+    /// Returns the replica states kept in the system tree `system`.
     pub fn of(system: &Arc<System>) -> HardStates {
         HardStates(Arc::clone(system))
     }
@@ -155,7 +156,7 @@ impl std::fmt::Debug for HardStates {
     }
 }
 
-/// The epoch that a member has promised, by the bytes of its state.
+/// Returns the promised epoch from a replica's encoded state, or `None` if the state cannot be decoded.
 pub fn promised_epoch(state: &Bytes) -> Option<u64> {
     HardState::decode(state).ok().map(|row| row.promise.epoch.get().into())
 }

@@ -1,4 +1,4 @@
-//! The replica's side of its jobs: hands them out, one of each kind at a time, and takes their results.
+//! Scheduling of a replica's disk jobs: issues them, one of each kind at a time, and processes their results.
 
 use crate::jobs::{Job, JobDone, Repeat, Result_};
 use crate::outbox::{Outbox, Send};
@@ -7,11 +7,12 @@ use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use kvorum_sync::{Message, Moment};
 
-/// Writes that one job reads again at most: the core asks again for the others.
+/// The maximum number of writes that one job reads back for resending. The core requests the others again
+/// later.
 const REPEATS_MAX: usize = 256;
 
 impl ShardReplica {
-    /// Hands out what waits for the disk.
+    /// Issues jobs for the pending disk work.
     pub(super) fn start_jobs(&mut self, out: &mut Outbox) {
         if self.halted.is_some() {
             return;
@@ -43,7 +44,8 @@ impl ShardReplica {
         self.feed_nothing(now, out);
     }
 
-    /// The core looks at what follows from a job only when it is stepped.
+    /// Feeds the core the inputs that a job's result has queued, which would otherwise wait for the next
+    /// step.
     fn feed_nothing(&mut self, now: Moment, out: &mut Outbox) {
         if let Some((input, beside)) = self.again.pop_front() {
             self.feed(now, input, beside, out);

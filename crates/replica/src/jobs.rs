@@ -1,4 +1,5 @@
-//! Work that waits for the disk: handed out by a member, run where waiting does no harm, and its result handed back.
+//! Blocking disk work. A replica issues a job, the caller runs it on a thread that may block, and the result
+//! is passed back to the replica.
 
 use crate::log_entry;
 use crate::transfer::{ReadPiece, ReceiveJob, Received, Source, SourceFailed};
@@ -8,7 +9,7 @@ use kvorum_sync::{Lane, Message, OpId, StoreId, TransferId};
 
 pub(super) type Repeat = (StoreId, Lane, Message);
 
-/// Something that waits for the disk.
+/// A unit of blocking disk work.
 #[derive(Debug)]
 pub struct Job(Kind);
 
@@ -19,7 +20,7 @@ enum Kind {
     Receive(ReceiveJob),
 }
 
-/// What came of a job: goes into [`ShardReplica::step`](crate::ShardReplica::step).
+/// The result of a job, to be passed to [`ShardReplica::step`](crate::ShardReplica::step).
 #[derive(Debug)]
 pub struct JobDone(pub(super) Result_);
 
@@ -47,7 +48,7 @@ impl Job {
         Job(Kind::Repeat { tree, writes })
     }
 
-    /// Does it. Blocks.
+    /// Runs the job. Blocks.
     pub fn run(self, store: &Store) -> JobDone {
         JobDone(match self.0 {
             Kind::Read { transfer, mut source } => {
@@ -65,7 +66,7 @@ impl Job {
         })
     }
 
-    /// Says that it can't be done now.
+    /// Returns the result for a job that cannot be run now.
     pub fn refuse(self) -> JobDone {
         JobDone(match self.0 {
             Kind::Read { transfer, source } => {

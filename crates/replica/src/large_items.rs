@@ -1,25 +1,27 @@
-//! When large items are repeated.
+//! Backoff for resending large items.
 //!
-//! The core repeats what is not acknowledged within a tenth of a second. A large item may need longer to arrive and to be stored. Repeated all the while, it
-//! kept the other nodes busy with copies of itself, until its client was told that the outcome is unknown.
+//! The core resends any item that is not acknowledged within 100 ms, but a large item may take longer to
+//! arrive and be stored. Resending it at that rate would keep the other nodes busy with duplicates until the
+//! client is told that the outcome is unknown.
 
 use kvorum_sync::{Moment, OpId, StoreId};
 use std::collections::VecDeque;
 
-/// Items up to this size are sent whenever the core wants it.
+/// Items up to this size are sent whenever the core requests it.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// For each KiB an item may be on its way so long before it counts as lost, in microseconds.
+/// The time allowed for each KiB of an item before the item is considered lost, in microseconds.
 const MICROS_PER_KIB: u64 = 1_000;
 
-/// The longest wait before the first repetition, and between later ones. A leader that commits nothing for two seconds is replaced.
+/// The maximum wait before the first resend; `WAIT_MICROS_MAX` applies to later ones. Both are short because
+/// a leader that commits nothing for two seconds is replaced.
 const FIRST_WAIT_MICROS_MAX: u64 = 500_000;
 const WAIT_MICROS_MAX: u64 = 1_000_000;
 
-/// Items on their way that are known at one time; of more, the oldest is forgotten.
+/// The maximum number of items in flight that are tracked. Beyond it, the oldest is forgotten.
 const KNOWN_MAX: usize = 256;
 
-/// Large items that were sent lately.
+/// The large items that were sent recently.
 #[derive(Debug, Default)]
 pub(super) struct LargeItems(VecDeque<OnItsWay>);
 
@@ -32,7 +34,8 @@ struct OnItsWay {
 }
 
 impl LargeItems {
-    /// Whether an item whose values have this size is to be sent now, because it is not on its way already.
+    /// Returns whether an item with `bytes` bytes of values should be sent now, which is the case unless it
+    /// is large and may still be in flight.
     pub(super) fn is_due(&mut self, now: Moment, (to, op): (StoreId, OpId), bytes: usize) -> bool {
         if bytes <= SMALL_BYTES_MAX {
             return true;
@@ -53,7 +56,7 @@ impl LargeItems {
         true
     }
 
-    /// The connection to a node came up or broke: what was on its way there is lost.
+    /// Forgets the items sent to `to`. Its connection was established or lost, so they will not arrive.
     pub(super) fn forget(&mut self, to: StoreId) {
         self.0.retain(|known| known.to != to);
     }
@@ -66,13 +69,14 @@ mod tests {
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);
 
-    /// How often an item is sent within five seconds if the core wants to repeat it every 100 ms.
+    /// Returns how often an item is sent within five seconds if the core requests it every 100 ms.
     fn sent(items: &mut LargeItems, to: StoreId, version: u64, bytes: usize) -> usize {
         let op = OpId::from_version(version);
         (0..50).filter(|tick| items.is_due(Moment(tick * 100_000), (to, op), bytes)).count()
     }
 
-    // Regression: `ZADD` of 24,000 members ended as `UNKNOWN` with a debug build: 55 MB were sent to two nodes for an item of 1 MB.
+    // Regression: in a debug build, a `ZADD` of 24,000 members failed with `UNKNOWN`, because resending its 1
+    // MB item sent 55 MB to two nodes.
     #[test]
     fn a_large_item_is_repeated_less_often_than_a_small_one() {
         let mut items = LargeItems::default();

@@ -1,8 +1,10 @@
-//! The member of one shard's group: the replication core of `kvorum_sync` over trees of the engine.
+//! One member of a shard's group: the replication core of `kvorum_sync`, on top of the storage engine's
+//! trees.
 //!
-//! A [`ShardReplica`] has no clock, socket or thread of its own. It is stepped under its shard's latch; what it wants comes back in an [`Outbox`]:
-//! messages to send, answers for those who wait, jobs that wait for the disk. Its records reach [`kvorum_engine::Store::write`] in the order in
-//! which the core gives them out, because that happens in the step itself.
+//! A [`ShardReplica`] has no clock, socket or thread of its own. It is stepped under its shard's latch and
+//! returns its output in an [`Outbox`]: messages to send, results for waiting callers, and blocking disk
+//! jobs. Records are passed to [`kvorum_engine::Store::write`] within the step, so they reach the store in
+//! the order in which the core produces them.
 //!
 //! ```text
 //!   values of an item          its note (item and keys)      promise, epoch, applied index …
@@ -60,7 +62,7 @@ pub use transfer::Sending;
 pub use wire::ShardMessage;
 pub use write_set::{WriteSet, key_hash};
 
-/// Reads bytes as everything that is stored, or sent beside messages.
+/// Decodes `bytes` as each kind of data that is stored or attached to messages. Used for fuzzing.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn read_data(bytes: &bytes::Bytes) {
     use kvorum_sync::{OpId, TransferKind};

@@ -1,5 +1,5 @@
-//! An item in the log index: the note of the batch that stores its values. It names the keys as the
-//! tree has them, so that the item can be retracted, or read again, by its op id alone.
+//! The encoding of an item in the log index, as the note of the batch that stores its values. The note lists
+//! the item's tree keys, so that the item can be retracted or read back given only its op id.
 //!
 //! ```text
 //! format 1 · kind · time varint · digest u64 · clears · reads (count, op ids) · keys (count, each counted)
@@ -14,29 +14,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
 
-/// What a note takes beside its keys, of nearly all.
+/// A size that covers a note without its keys in nearly all cases.
 const NOTE_BYTES: usize = 40;
 
-/// How an item came to be here.
+/// The way in which an item reached this replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// As an item of the member's own log.
+    /// The item is part of the replica's own log.
     Own = 0,
-    /// With a transfer of what is final: it is none of the member's tail before the applied index covers it.
+    /// The item arrived in a transfer of committed data. It is not part of the replica's tail, even while it
+    /// is above the applied index.
     Shipped = 1,
 }
 
-/// A note, read.
+/// A decoded note.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LogEntry {
     pub(super) item: Item,
     pub(super) origin: Origin,
     pub(super) clears: bool,
-    /// Keys of the tree.
+    /// The keys that the item writes, as they are stored in the tree.
     pub(super) keys: Vec<Bytes>,
 }
 
-/// The note of an item that writes this.
+/// Encodes the note for `item`, whose writes are `payload`.
 pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
     let keys: usize = payload.writes().map(|write| write.key.len() + 2).sum();
     let mut out = Vec::with_capacity(NOTE_BYTES + keys);
@@ -52,7 +53,7 @@ pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
     out.into()
 }
 
-/// The same note of an item that came another way.
+/// Returns a copy of an encoded note with its origin replaced.
 pub(super) fn with_origin(note: &Bytes, origin: Origin) -> Bytes {
     let mut out = note.to_vec();
     if let Some(kind) = out.get_mut(1) {
@@ -61,7 +62,7 @@ pub(super) fn with_origin(note: &Bytes, origin: Origin) -> Bytes {
     out.into()
 }
 
-/// Reads the note of an op id.
+/// Decodes the note stored under `op`.
 pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
     let mut reader = Reader::new(bytes);
     if reader.u8("a note's format")? != FORMAT {
@@ -79,7 +80,7 @@ pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
     Ok(LogEntry { item, origin, clears, keys })
 }
 
-/// The notes of items, those that the tree has. May wait for the disk.
+/// Returns the notes that the tree has for `ops`. May block on the disk.
 pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTreeMap<OpId, Bytes>> {
     let (Some(first), Some(last)) = (ops.iter().min(), ops.iter().max()) else { return Ok(BTreeMap::new()) };
     let wanted: BTreeSet<OpId> = ops.iter().copied().collect();
@@ -89,7 +90,7 @@ pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTree
 }
 
 impl LogEntry {
-    /// Takes the item back.
+    /// Adds the retraction of the item's writes and note to `batch`.
     pub(super) fn retract(&self, batch: &mut Batch, tree: &Tree) {
         let version = self.item.op.version();
         if self.clears {
@@ -99,7 +100,8 @@ impl LogEntry {
         batch.retract_note(tree, version);
     }
 
-    /// Reads the item's writes back from the tree. `None`: the tree lacks one. May wait for the disk.
+    /// Reads the item's writes back from the tree, or returns `None` if one is missing. May block on the
+    /// disk.
     pub(super) fn read_back(
         &self,
         tree: &Tree,

@@ -1,40 +1,41 @@
-//! The rules of a member that can be switched off, to show that the simulation of whole members bites. Without the `mutations` feature, which no
-//! product build has, every rule holds and the question costs nothing.
+//! The replica rules that tests can disable, to show that the simulation of whole replicas detects the
+//! resulting failures. Without the `mutations` feature, which no production build has, every rule is enabled
+//! and checking a rule costs nothing.
 
-/// A rule that a test can switch off. Each name says what the sound member does.
+/// A rule that a test can disable. Each name describes the correct behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum ReplicaRule {
-    /// What answers for a record goes out when the record is durable.
+    /// A message that depends on a record is sent only once the record is durable.
     AnswerAfterDurable,
-    /// An adoption takes the values of cancelled items back, not only their names.
+    /// An adoption retracts the values of cancelled items, not only their op ids.
     RetractValues,
     /// An adoption stores the values of the basis with its items.
     AdoptValues,
-    /// A member that is opened knows the items above its applied index by their notes.
+    /// A replica that is opened recovers the items above its applied index from their notes.
     TailFromNotes,
-    /// The time that commands are evaluated at is not below that of any item.
+    /// Commands are evaluated at a time that is not earlier than that of any item.
     TimeNeverFalls,
-    /// An answer that saw an item rests on it until it is committed.
+    /// A reply that observed an item depends on it until the item is committed.
     PendingUntilCommitted,
-    /// Clients of a deposed leader hear what became of their items once that is known.
+    /// Clients of a deposed leader wait until the outcome of their items is known.
     DeposedClientsWait,
 }
 
-/// The rules switched off in a member under test.
+/// The set of rules that are disabled in a replica under test.
 #[cfg(feature = "mutations")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReplicaMutations(u32);
 
 #[cfg(feature = "mutations")]
 impl ReplicaMutations {
-    /// With one rule switched off.
+    /// Returns this set with `rule` disabled as well.
     #[must_use]
     pub const fn without(self, rule: ReplicaRule) -> ReplicaMutations {
         ReplicaMutations(self.0 | 1 << rule as u32)
     }
 
-    /// Whether the rule holds.
+    /// Returns whether `rule` is enabled.
     #[must_use]
     pub const fn holds(self, rule: ReplicaRule) -> bool {
         self.0 & (1 << rule as u32) == 0

@@ -11,148 +11,153 @@ use kvorum_sync::{
 /// The token of an item that no caller waits for.
 pub(super) const NO_TOKEN: Token = Token(u64::MAX);
 
-/// Something that happened.
+/// An event for a replica to process.
 #[derive(Debug)]
 pub enum ReplicaInput {
-    /// A message came from another member, named by the connection's handshake.
+    /// A message arrived from another member, which was identified in the connection's handshake.
     Message {
-        /// Who sent it.
+        /// The sender.
         from: StoreId,
         /// The message.
         message: ShardMessage,
     },
-    /// Time passed.
+    /// Time has passed.
     Tick,
     /// Everything that the store wrote up to this sequence is durable.
     Durable(Sequence),
-    /// The control plane named this store the manager of a new epoch.
+    /// The control plane nominated this store as the manager of a new epoch.
     Nominate {
         /// The epoch.
         epoch: Epoch,
-        /// Its member lists.
+        /// The epoch's member lists.
         membership: Membership,
     },
     /// The control plane's list of learners.
     Learners(Members),
-    /// A connection came up or broke.
+    /// The connection to another node was established or lost.
     Peer {
         /// The other node's store.
         store: StoreId,
-        /// Whether it can be reached.
+        /// Whether the store is reachable.
         reachable: bool,
     },
-    /// A read wants to be answered by a follower.
+    /// A read is to be served by this follower, if possible.
     FollowerRead {
-        /// Whose it is.
+        /// The caller's token for the read.
         token: Token,
-        /// What it reads: hashes of tree keys ([`super::key_hash`]), or a range.
+        /// The keys that the read accesses: hashes of tree keys ([`super::key_hash`]), or a range.
         what: ReadScope,
-        /// Takes what is in flight with a label instead of waiting.
+        /// Whether the read reports a write in flight as a label instead of waiting for it.
         labelled: bool,
     },
-    /// A job ended.
+    /// A job has finished.
     JobDone(Box<JobDone>),
-    /// This member is to lead no more.
+    /// This replica should give up leadership.
     StepDown(StepDown),
 }
 
 /// A message to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Send {
-    /// To whom.
+    /// The recipient.
     pub to: StoreId,
-    /// Over which connection.
+    /// The connection to use.
     pub lane: Lane,
-    /// What.
+    /// The message.
     pub message: ShardMessage,
 }
 
-/// The answer to a token.
+/// The result of the request that a token identifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// The item is committed, with all it rests on: the reply may go out.
+    /// The item and all its dependencies are committed, so the reply may be sent.
     Committed,
-    /// The item was taken back: surely not executed.
+    /// The item was retracted and has definitely not been executed.
     Cancelled,
     /// This replica will never know the item's outcome.
     Unknown,
-    /// What the read saw is committed: the reply may go out.
+    /// Everything that the read observed is committed, so the reply may be sent.
     ReadReady,
-    /// What the read saw is gone, or this member does not lead any more: evaluate it again.
+    /// An item that the read observed is gone, or this replica is no longer the leader. Evaluate the read
+    /// again.
     Again,
-    /// Surely not executed.
+    /// The request was refused and has definitely not been executed.
     Refused(Refusal),
-    /// The read may be answered from [`super::ShardReplica::tree`]. For each key: at version `committed`, unless that is zero (and if the version found
-    /// there is another one, at the leader), else at the applied index; `pending` gives the label.
+    /// The read may be served from [`super::ShardReplica::tree`]. Read each key at version `committed` if
+    /// that is not zero, and otherwise at the applied index. If the entry found at `committed` has another
+    /// version, forward the read to the leader. `pending` provides the label of a labelled read.
     ReadHere {
-        /// The view.
+        /// The applied index to read at.
         applied: OpId,
-        /// One for each key asked.
+        /// One state for each requested key.
         keys: ShortList<KeyState>,
     },
-    /// Which replicas hold the item that was asked for.
+    /// The replicas that durably store the watched item.
     Held(Holders),
-    /// The leader must answer the read.
+    /// The read must be forwarded to the leader.
     AtLeader(Option<StoreId>),
 }
 
-/// What the control plane is to hear.
+/// A report to the control plane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlReport {
-    /// This member leads.
+    /// This replica has become the leader.
     Led {
-        /// In this epoch.
+        /// The epoch that it leads.
         epoch: Epoch,
     },
-    /// This member wants a nomination.
+    /// This replica requests a nomination.
     Wants {
-        /// With an epoch above.
+        /// The epoch that the new one must exceed.
         above: Epoch,
         /// The reason.
         why: Ask,
     },
-    /// The leader is silent.
+    /// The leader is unreachable.
     LeaderMissing {
-        /// Of this epoch.
+        /// The leader's epoch.
         epoch: Epoch,
-        /// Everything up to here is held.
+        /// This replica's applied index.
         at: OpId,
     },
 }
 
-/// What a member wants, in order. Kept by the caller and used again.
+/// The output of a replica's steps, in order. The caller keeps and reuses it.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Messages.
+    /// The messages to send.
     pub sends: Vec<Send>,
-    /// Answers.
+    /// The results of completed requests.
     pub done: Vec<(Token, Done)>,
-    /// Work that waits for the disk; its result comes back as [`ReplicaInput::JobDone`]. One that can't be run now comes back by [`Job::refuse`].
+    /// Blocking disk work, whose results are passed back as [`ReplicaInput::JobDone`]. For a job that cannot
+    /// be run now, pass back the result of [`Job::refuse`].
     pub jobs: Vec<Job>,
-    /// For the control plane.
+    /// The reports for the control plane.
     pub reports: Vec<ControlReport>,
-    /// For the operator.
+    /// The alarms for the operator.
     pub alarms: Vec<Alarm>,
-    /// Everything up to this sequence is to become durable soon: [`ReplicaInput::Durable`] follows.
+    /// The sequence up to which the caller must make the log durable soon, and then send
+    /// [`ReplicaInput::Durable`].
     pub written: Option<Sequence>,
     /// There is capacity for proposals again.
     pub capacity: bool,
-    /// The applied index moved.
+    /// The new applied index, if it advanced.
     pub visible: Option<OpId>,
-    /// The member leads since this step.
+    /// Whether the replica became the leader in this step.
     pub led: bool,
-    /// The member does not lead any more. Those who wait for items are answered later.
+    /// Whether the replica was deposed. Callers that wait for its items get their results later.
     pub deposed: bool,
-    /// The replica's data is in another tree from now on.
+    /// The tree that holds the replica's data from now on, if it was replaced.
     pub tree: Option<Tree>,
-    /// The replica has refused an epoch that lacks committed writes, of which this is the last.
+    /// Set if the replica refused an epoch that lacks committed writes. Contains the op id of the last such
+    /// write.
     pub forgotten: Option<OpId>,
-    /// The store refused a record: the replica is halted, as if crashed, until it is opened again.
+    /// Set if the store rejected a record. The replica is halted, as if it had crashed, until it is reopened.
     pub halted: Option<kvorum_engine::Error>,
 }
 
 impl Outbox {
-    /// Whether nothing is wanted.
+    /// Returns whether the outbox contains no work for the caller.
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty()
             && self.done.is_empty()

@@ -1,4 +1,5 @@
-//! A moment at which no shard of a cluster takes writes, so that all of them can be cut there: a backup's.
+//! Pausing writes, so that a backup can take a consistent cut of all shards at a moment when none accepts
+//! writes.
 
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
@@ -7,9 +8,9 @@ use kvorum_sync::{Epoch, Moment, OpId};
 /// A pause of writes, for a consistent cut of all shards.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Pause {
-    /// Nothing is proposed before.
+    /// The time until which proposals are refused.
     until: Option<Moment>,
-    /// The history from this item on is needed, up to the moment.
+    /// The op id from which history must be retained, and the time at which that need expires.
     keeps: Option<(OpId, Moment)>,
 }
 
@@ -18,7 +19,7 @@ impl Pause {
         self.until.is_some()
     }
 
-    /// The floor of the tree's history must not pass this.
+    /// Returns the op id that the tree's history floor must not pass.
     pub(super) fn lowest_needed(&mut self, now: Moment) -> OpId {
         self.keeps = self.keeps.filter(|(_, until)| now < *until);
         self.keeps.map_or(OpId::MAX, |(op, _)| op)
@@ -26,33 +27,35 @@ impl Pause {
 }
 
 impl ShardReplica {
-    /// Takes no proposals until that moment, or until [`ShardReplica::resume`]. Answers the epoch in which it leads; `None`: it does not, and nothing happens.
+    /// Refuses proposals until `until`, or until [`ShardReplica::resume`] is called. Returns the epoch that
+    /// this replica leads. If it is not the leader, does nothing and returns `None`.
     pub fn pause(&mut self, until: Moment) -> Option<Epoch> {
         let epoch = self.next_op()?.epoch();
         self.pause.until = Some(until);
         Some(epoch)
     }
 
-    /// Takes proposals again. Answers whether it took none since [`ShardReplica::pause`].
+    /// Accepts proposals again. Returns whether the replica has accepted none since [`ShardReplica::pause`].
     pub fn resume(&mut self, now: Moment, out: &mut Outbox) -> bool {
         let was_on = self.pause.until.take().is_some_and(|until| now < until);
         out.capacity = true;
         was_on && self.leads()
     }
 
-    /// Ends a pause whose end was never requested.
+    /// Ends a pause whose deadline has passed.
     pub(super) fn resume_in_time(&mut self, now: Moment, out: &mut Outbox) {
         if self.pause.until.is_some_and(|until| now >= until) {
             self.resume(now, out);
         }
     }
 
-    /// Keeps the shard readable as of this item until that moment.
+    /// Keeps the shard readable as of op id `from` until `until`.
     pub fn keep_history(&mut self, from: OpId, until: Moment) {
         self.pause.keeps = Some((from, until));
     }
 
-    /// That is needed no more. Answers whether it was readable until now.
+    /// Releases the history retained by `keep_history`. Returns whether the shard was still readable as of
+    /// `from`.
     pub fn release_history(&mut self, from: OpId) -> bool {
         self.pause.keeps = None;
         self.floors.history() <= from

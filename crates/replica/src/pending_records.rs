@@ -1,21 +1,21 @@
-//! Records on their way to the disk, and what waits for them.
+//! Tracks the records that are not yet durable, and the messages that wait for them.
 
 use crate::outbox::Send;
 use kvorum_engine::Sequence;
 use kvorum_sync::{OpId, RecordId};
 use std::collections::VecDeque;
 
-/// A record that the store has taken, or is about to.
+/// A record that has been or is about to be written to the store.
 #[derive(Debug)]
 struct InFlight {
     id: RecordId,
-    /// None: it is in a batch that is still being filled.
+    /// The sequence of the record's batch, or `None` while the batch is still being filled.
     sequence: Option<Sequence>,
-    /// The applied index that it carries.
+    /// The applied index that the record stores, if any.
     applied: Option<OpId>,
 }
 
-/// As many as the core's window bounds.
+/// The records in flight. Their number is bounded by the core's window.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     in_flight: VecDeque<InFlight>,
@@ -28,7 +28,7 @@ impl Records {
         self.in_flight.push_back(InFlight { id, sequence, applied });
     }
 
-    /// The batch with the open records was taken.
+    /// Assigns `sequence` to the records of the open batch, which the store has just accepted.
     pub(super) fn stored(&mut self, sequence: Sequence) {
         for record in self.in_flight.iter_mut().rev().take_while(|record| record.sequence.is_none()) {
             record.sequence = Some(sequence);
@@ -39,7 +39,8 @@ impl Records {
         self.in_flight.back().is_some_and(|record| record.sequence.is_none())
     }
 
-    /// Up to where records are durable now, and the highest applied index among those that became so.
+    /// Marks the records up to sequence `synced` as durable. Returns the last of them and the highest applied
+    /// index among them, or `None` if no record became durable.
     pub(super) fn advance(&mut self, synced: Sequence) -> Option<(RecordId, Option<OpId>)> {
         let mut applied = None;
         let mut upto = None;
@@ -59,7 +60,7 @@ impl Records {
         id <= self.durable
     }
 
-    /// The last sequence in flight.
+    /// Returns the last sequence in flight.
     pub(super) fn last(&self) -> Option<Sequence> {
         self.in_flight.iter().rev().find_map(|record| record.sequence)
     }
@@ -72,7 +73,7 @@ impl Records {
         self.held.push_back((behind, send));
     }
 
-    /// Takes out what waited for records that are durable by now.
+    /// Moves the messages whose records have become durable to `out`.
     pub(super) fn released(&mut self, out: &mut Vec<Send>) {
         let durable = self.durable;
         let held = std::mem::take(&mut self.held);

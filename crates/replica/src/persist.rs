@@ -1,4 +1,4 @@
-//! Records, as batches of the store.
+//! Writes the core's records to the store as batches.
 
 use crate::attachment::Attachment;
 use crate::gc_watermarks::GcWatermarks;
@@ -13,7 +13,7 @@ use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
 impl ShardReplica {
-    /// Stores a record, behind all before it.
+    /// Stores a record after all earlier ones.
     pub(super) fn persist(
         &mut self,
         now: Moment,
@@ -66,7 +66,7 @@ impl ShardReplica {
                 }
             }
             Record::Applied(applied) => retired = self.install(applied.op, out),
-            // The epoch that something was fetched for is over.
+            // A new promise ends the epoch for which any data was being fetched.
             Record::Promise(_) => self.receiver.forget(),
             Record::Rebuild | Record::ReplicaState(_) => {}
         }
@@ -80,8 +80,8 @@ impl ShardReplica {
             applied = Some(self.row.applied.op);
         }
         let class = if lazy { Class::Buffered } else { Class::Synced };
-        // Capacity for an item was checked before; without its other records a replica could not
-        // even delete.
+        // Bypass admission control: it was already checked for an item, and without its other records a
+        // replica could not even delete data.
         match self.store.write_reserved(&*batch, class) {
             Ok(commit) => {
                 let sequence = commit.sequence();
@@ -98,10 +98,11 @@ impl ShardReplica {
         }
     }
 
-    /// The item's values, and the item itself as their note.
+    /// Adds the item's values to `batch`, with the item itself as their note.
     fn add_item(&mut self, batch: &mut Batch, item: &Item, payload: &Payload) {
         let note = log_entry::encode(item, Origin::Own, payload);
-        // A tree that is being filled from files lacks what is written meanwhile.
+        // Also write to a tree that is being built from files, which would otherwise miss the items that
+        // arrive meanwhile.
         for tree in [Some(&self.tree), self.receiver.filling()].into_iter().flatten() {
             payload.add_to(batch, tree, item.op);
             batch.note(tree, item.op.version(), &note);
@@ -109,10 +110,11 @@ impl ShardReplica {
         self.tail.insert(item.op, note);
     }
 
-    /// In this order: retract, put.
+    /// Adds an adoption to `batch`: first the retractions, then the items of the basis.
     fn add_adoption(&mut self, batch: &mut Batch, adoption: &Adoption) -> kvorum_engine::Result<()> {
         for op in &adoption.retract {
-            // What the installed files hold at or below their ceiling is final, whatever the member had of it.
+            // Installed files contain only committed data at or below their ceiling, so nothing there is
+            // retracted, whatever this replica's own tail held.
             if *op > self.receiver.installed_upto()
                 && self.config.holds(ReplicaRule::RetractValues)
                 && let Some(note) = self.note_of(*op)
@@ -138,7 +140,8 @@ impl ShardReplica {
         Ok(())
     }
 
-    /// Shipped files that reach up to an applied index take the place of the tree. Answers the one that they replace.
+    /// Replaces the tree with one built from transferred files, if `applied` has reached their ceiling.
+    /// Returns the replaced tree.
     fn install(&mut self, applied: OpId, out: &mut Outbox) -> Option<kvorum_engine::Tree> {
         let (tree, ceiling) = self.receiver.take_built(applied)?;
         self.row.floor = self.row.floor.max(ceiling);
@@ -153,7 +156,8 @@ impl ShardReplica {
         std::mem::replace(&mut self.tree, tree)
     }
 
-    /// The member's data is void. Its records wait until there is an empty tree.
+    /// Discards the replica's data for a rebuild. Its records are queued until an empty tree has been
+    /// created.
     fn start_over(&mut self) {
         self.tail.clear();
         self.recent.clear();
@@ -161,7 +165,8 @@ impl ShardReplica {
         self.receiver.add(Work::Empty);
     }
 
-    /// The empty tree of a rebuilt member is there: what waited for it is stored.
+    /// Switches to the new empty tree of a rebuilding replica, and stores the records that were queued for
+    /// it.
     pub(super) fn started_over(&mut self, tree: &kvorum_engine::Tree, out: &mut Outbox) {
         let waiting = std::mem::take(&mut self.waiting);
         for (id, record, payload) in waiting {

@@ -1,4 +1,4 @@
-//! The leader's side: what its commands write becomes items, in the batch that the commands share.
+//! The leader's write path: turns the writes of commands into items, in a batch that the commands share.
 
 use crate::attachment::Attachment;
 use crate::mutations::ReplicaRule;
@@ -9,24 +9,24 @@ use crate::write_set::WriteSet;
 use kvorum_engine::{Batch, Sequence};
 use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, Token};
 
-/// An item to be.
+/// A write that has not been proposed yet.
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
-    /// The caller that waits for it.
+    /// The token of the caller that waits for the item, if any.
     pub token: Option<Token>,
-    /// The wall clock, Unix milliseconds.
+    /// The wall clock in Unix milliseconds.
     pub wall_ms: u64,
-    /// What it writes.
+    /// The item's writes.
     pub writes: WriteSet,
-    /// Pending items that it rests on.
+    /// The pending items that the item depends on.
     pub reads: ShortList<OpId>,
 }
 
 impl ShardReplica {
-    /// Whether one more proposal would be taken now: asked before a command is evaluated.
+    /// Checks whether one more proposal would be accepted now. Call this before evaluating a command.
     ///
     /// # Errors
-    /// Why it would be refused: surely nothing was executed.
+    /// Returns the reason why the proposal would be refused. Nothing has been executed.
     pub fn capacity(&mut self) -> Result<(), Refusal> {
         if self.halted.is_some() {
             return Err(Refusal::NotLeader(None));
@@ -42,12 +42,14 @@ impl ShardReplica {
         Ok(())
     }
 
-    /// Makes an item of the draft: its values and its note are added to `batch`. Once the batch is whole it goes to
-    /// [`kvorum_engine::Store::write_reserved`], under the same latch, and the member hears of it by [`ShardReplica::stored`] or [`ShardReplica::lost`] before
-    /// anything else.
+    /// Proposes `draft` as an item, and adds its values and its note to `batch`.
+    ///
+    /// When the batch is complete, the caller must pass it to [`kvorum_engine::Store::write_reserved`] under
+    /// the same latch, and then call [`ShardReplica::stored`] or [`ShardReplica::lost`] before doing anything
+    /// else with the replica.
     ///
     /// # Errors
-    /// Why there is no item; `batch` is as it was.
+    /// Returns the reason why the proposal was refused. `batch` is then unchanged.
     pub fn propose(
         &mut self,
         now: Moment,
@@ -77,40 +79,43 @@ impl ShardReplica {
         }
     }
 
-    /// The store took the batch of the proposals, at the commit's sequence.
+    /// Reports that the store accepted the batch of proposals at `sequence`.
     pub fn stored(&mut self, sequence: Sequence, out: &mut Outbox) {
         self.records.stored(sequence);
         self.last_write = sequence;
         out.must_be_durable(sequence);
     }
 
-    /// The store refused the batch of the proposals. Their op ids are taken, so the replica is
-    /// halted, as if crashed.
+    /// Reports that the store rejected the batch of proposals. Their op ids are already used, so the replica
+    /// halts as if it had crashed.
     pub fn lost(&mut self, error: kvorum_engine::Error, out: &mut Outbox) {
         self.halt(error, out);
     }
 
-    /// Whether this member leads.
+    /// Returns whether this replica is the leader.
     pub fn leads(&self) -> bool {
         self.halted.is_none() && self.replica.role() == RoleName::Leader
     }
 
-    /// Whether this member leads and is the only one: what its store has durable is committed.
+    /// Returns whether this replica is the leader and the only voter, in which case an item is committed once
+    /// it is durable in the local store.
     pub fn is_sole_voter(&self) -> bool {
         self.halted.is_none() && self.replica.is_sole_voter()
     }
 
-    /// The sequence of the last batch with something of this shard, as long as the member is open.
+    /// Returns the sequence of the last batch written for this shard since the replica was opened.
     pub fn last_write(&self) -> Sequence {
         self.last_write
     }
 
-    /// The op id of the next proposal; none while this member does not lead, or when the serials of the epoch have run out.
+    /// Returns the op id of the next proposal, or `None` if this replica is not the leader or the serials of
+    /// the epoch have run out.
     pub fn next_op(&self) -> Option<OpId> {
         if self.halted.is_some() { None } else { self.replica.next_op() }
     }
 
-    /// The shard's time for a wall clock, Unix milliseconds, by which expiry is judged. It falls only if a clock had been wrong.
+    /// Returns the shard's time when the wall clock reads `wall_ms`, in Unix milliseconds. This time decides
+    /// expiry. It decreases only if a clock was wrong.
     pub fn time_ms(&self, wall_ms: u64) -> u64 {
         if !self.config.holds(ReplicaRule::TimeNeverFalls) {
             return wall_ms;
@@ -118,25 +123,28 @@ impl ShardReplica {
         self.replica.time_at(wall_ms)
     }
 
-    /// The time of the newest item: up to it replicas can tell by themselves what has expired.
-    /// `now_ms`: the shard's time as of now; an item above it comes from a wrong clock, and proves
-    /// nothing (0).
+    /// Returns the time of the newest item, up to which replicas can determine on their own what has expired.
+    /// `now_ms` is the shard's current time. An item with a later time comes from a wrong clock and proves
+    /// nothing, so the result is then 0.
     pub fn item_time_ms(&self, now_ms: u64) -> u64 {
         Some(self.replica.shard_time()).filter(|time| *time <= now_ms).unwrap_or(0)
     }
 
-    /// Whether a version that was found in the tree may yet be taken back: an answer that saw it rests on it.
+    /// Returns whether a version found in the tree may still be retracted. A reply that observed such a
+    /// version depends on it.
     pub fn is_pending(&self, version: u64) -> bool {
         !self.replica.is_committed(OpId::from_version(version))
             && self.config.holds(ReplicaRule::PendingUntilCommitted)
     }
 
-    /// Up to here the tree may lack tombstones that were dropped where it came from, or before this run.
+    /// Returns the op id up to which the tree may lack tombstones, because they were purged at the source of
+    /// its files or before the last restart.
     pub fn without_tombstones(&self) -> OpId {
         self.without_tombstones
     }
 
-    /// The newest clear that is not known to be committed: what it hides rests on it (leader).
+    /// Returns the leader's newest clear that is not known to be committed. A read that misses a key because
+    /// of this clear depends on it.
     pub fn pending_clear(&self) -> Option<OpId> {
         self.clears.last().copied()
     }

@@ -1,4 +1,4 @@
-//! Reads: at the leader, at a follower, stale.
+//! The read paths of a replica: leader reads, follower reads and stale reads.
 
 use crate::attachment::Attachment;
 use crate::outbox::{Done, Outbox};
@@ -6,8 +6,9 @@ use crate::replica::ShardReplica;
 use kvorum_sync::{Applied, Confirmation, Input, Moment, OpId, ShortList, Token};
 
 impl ShardReplica {
-    /// A reply without effects wants out. It was evaluated from the newest state of [`ShardReplica::tree`], and rests on these pending items. `ReadReady`,
-    /// `Again` or `Refused` follows in an outbox, perhaps in this one.
+    /// Requests confirmation of a reply without effects. The reply was evaluated on the newest state of
+    /// [`ShardReplica::tree`] and depends on the pending items in `rests_on`. `token` completes with
+    /// `ReadReady`, `Again` or `Refused`, in this outbox or a later one.
     pub fn read(&mut self, now: Moment, token: Token, rests_on: &[OpId], out: &mut Outbox) {
         if self.halted.is_some() {
             out.done.push((token, Done::Again));
@@ -17,23 +18,26 @@ impl ShardReplica {
         self.start_jobs(out);
     }
 
-    /// This member's word for a read that has come to this node and is passed on to the leader.
+    /// Returns this replica's confirmation for a read that arrived at this node and is being forwarded to the
+    /// leader.
     pub fn confirmation(&self) -> Option<Confirmation> {
         self.replica.confirmation().filter(|_| self.halted.is_none())
     }
 
-    /// Whether a reply without effects may be sent without [`ShardReplica::read`]: a follower has given its word for it, and all that it rests on is
-    /// committed.
+    /// Returns whether a reply without effects may be sent without calling [`ShardReplica::read`], because a
+    /// follower has confirmed the read and every item in `rests_on` is committed.
     pub fn is_confirmed(&self, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
         self.halted.is_none() && self.replica.is_confirmed(confirmation, rests_on)
     }
 
-    /// For a stale read: the version to read at, and by how many microseconds it may be behind what is committed (none: not known).
+    /// Returns the version for a stale read, and how many microseconds it may lag behind the committed state,
+    /// if known. Returns `None` if the replica is not readable.
     pub fn stale_view(&self, now: Moment) -> Option<(OpId, Option<u64>)> {
         self.replica.stale_view(now)
     }
 
-    /// Asks for the commit index, so that the age of stale reads stays known. While such reads are wanted.
+    /// Requests the commit index, so that the age of stale reads stays known. Call this regularly while stale
+    /// reads are being served.
     pub fn refresh_age(&mut self, now: Moment, out: &mut Outbox) {
         if self.halted.is_some() {
             return;
@@ -46,22 +50,22 @@ impl ShardReplica {
         self.effects = effects;
     }
 
-    /// Whether a view at the applied index may be shown.
+    /// Returns whether reads at the applied index are allowed.
     pub fn is_readable(&self) -> bool {
         self.replica.is_readable()
     }
 
-    /// Everything up to here is final, and here.
+    /// Returns the applied index, up to which every item is committed and stored locally.
     pub fn applied(&self) -> Applied {
         self.replica.applied()
     }
 
-    /// Everything up to here is committed, as far as is known here.
+    /// Returns the commit index, as far as this replica knows it.
     pub fn commit_index(&self) -> OpId {
         self.replica.commit_index()
     }
 
-    /// Whether an item is known to be committed.
+    /// Returns whether an item is known to be committed.
     pub fn is_committed(&self, op: OpId) -> bool {
         self.replica.is_committed(op)
     }

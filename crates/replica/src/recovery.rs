@@ -26,12 +26,12 @@ use kvorum_sync::{Applied, Durable, Effects, Epoch, Input, Moment, OpId, Promise
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What a member is made of.
+/// The resources and settings needed to open a replica.
 #[derive(Clone)]
 pub struct ReplicaParts {
     /// The store.
     pub store: Store,
-    /// Its file system.
+    /// The store's file system.
     pub fs: Arc<dyn Fs>,
     /// The states of all replicas in this store.
     pub rows: HardStates,
@@ -39,17 +39,17 @@ pub struct ReplicaParts {
     pub shard: ShardId,
     /// The store's id.
     pub me: StoreId,
-    /// Drawn at every start.
+    /// The boot nonce, which is drawn at every start.
     pub nonce: u64,
-    /// Limits and times.
+    /// The limits and timeouts.
     pub config: ReplicaConfig,
 }
 
 impl ShardReplica {
-    /// Opens the member from what the store holds of it; a new one has nothing. Blocks.
+    /// Opens the replica from its state in the store, or as an empty replica if there is none. Blocks.
     ///
     /// # Errors
-    /// What can't be read of it, or what the store refuses.
+    /// Fails if the stored state cannot be read or the store rejects an operation.
     pub fn open(parts: ReplicaParts, now: Moment, out: &mut Outbox) -> Result<ShardReplica> {
         let found = parts.rows.read(parts.shard)?;
         let tree = own_tree(&parts, found.as_ref())?;
@@ -59,8 +59,8 @@ impl ShardReplica {
         let mut effects = Effects::new();
         let ReplicaParts { store, fs, rows, shard, me, nonce, config } = parts;
         let replica = Replica::recover(me, nonce, config.core.clone(), &durable, true, &mut effects);
-        // The last transfer may have brought items in part, and the last run may have cut the history up to the applied index: nothing below is given
-        // out.
+        // Serve no history below the applied index: the last transfer may have brought incomplete items, and
+        // the previous run may have purged history up to there.
         let (floor, gc_floor) = (row.floor.max(row.applied.op), row.gc_floor);
         let mut floors = GcWatermarks::of_tree(floor);
         floors.applied_durable(row.applied.op, row.applied.time);
@@ -106,15 +106,17 @@ impl ShardReplica {
         Ok(shard_replica)
     }
 
-    /// Creates the first replica of a shard that this store wrote in standalone mode: everything in
-    /// it is final. `batch` gets the replica's state; it must be durable before the replica is
-    /// opened. `epoch` is one that the store began, above all op ids in the shard; `time_ms` is not
-    /// below any time that a client saw. Only for the store that is the shard's one member: of data
-    /// at other stores the new replica knows nothing. Answers the op id up to which all is final;
-    /// `None`: there is a replica, or the shard was never written.
+    /// Creates the first replica of a shard that this store wrote in standalone mode, treating all its data
+    /// as committed. Returns the op id up to which everything is committed, or `None` if a replica already
+    /// exists or the shard was never written.
+    ///
+    /// The replica's state is added to `batch`, which must be durable before the replica is opened. `epoch`
+    /// must be an epoch that this store started, above all op ids in the shard. `time_ms` must not be earlier
+    /// than any time that a client has seen. Call this only on the store that is the shard's sole member,
+    /// because the new replica knows nothing of data in other stores.
     ///
     /// # Errors
-    /// What can't be read of it.
+    /// Fails if the shard's stored state cannot be read.
     pub fn convert(
         parts: &ReplicaParts,
         epoch: Epoch,
@@ -132,8 +134,8 @@ impl ShardReplica {
             basis_end: op,
             applied: Applied { op, time: time_ms, ..Applied::default() },
             tree: tree.id(),
-            // What was written in standalone mode has no notes, and its tombstones were purged when
-            // no other replica needed them.
+            // Data written in standalone mode has no notes, and its tombstones were purged while no other
+            // replica needed them.
             floor: op,
             gc_floor: op,
             ..HardState::default()
@@ -143,7 +145,8 @@ impl ShardReplica {
     }
 }
 
-/// The tree that holds the member's data, under the shard's name; the others that bear it are half-made or done with, and go.
+/// Returns the tree that holds the replica's data, after making sure that it has the shard's name. The
+/// shard's other trees are incomplete or obsolete and are dropped.
 pub(super) fn own_tree(parts: &ReplicaParts, row: Option<&HardState>) -> Result<Tree> {
     let (store, base) = (&parts.store, tree_name(parts.shard));
     let made = format!("{base}{MADE}");
@@ -167,7 +170,7 @@ pub(super) fn own_tree(parts: &ReplicaParts, row: Option<&HardState>) -> Result<
 
 type Tail = BTreeMap<OpId, Bytes>;
 
-/// The core's durable state, and the notes of the tail.
+/// Returns the core's durable state and the notes of the tail.
 fn recovered(tree: &Tree, row: &HardState, config: &ReplicaConfig) -> Result<(Durable, Tail)> {
     let (mut durable, mut tail) = (row.durable(), Tail::new());
     if !config.holds(ReplicaRule::TailFromNotes) {

@@ -1,4 +1,4 @@
-//! The member: what it consists of, and its steps.
+//! `ShardReplica`: its state, and the processing of its inputs.
 
 use crate::ack_watch::AckWatcher;
 use crate::attachment::Attachment;
@@ -36,9 +36,10 @@ pub struct ShardReplica {
     pub(super) replica: Replica,
     pub(super) row: HardState,
     pub(super) records: Records,
-    /// Records that wait for the tree of a rebuilt member.
+    /// The records queued until the empty tree of a rebuilding replica has been created.
     pub(super) waiting: VecDeque<(RecordId, Record, Payload)>,
-    /// The notes of the items above the applied index, so that they can be taken back without the disk.
+    /// The notes of the items above the applied index, so that they can be retracted without reading the
+    /// disk.
     pub(super) tail: BTreeMap<OpId, Bytes>,
     pub(super) recent: EntryCache,
     pub(super) large_items: LargeItems,
@@ -50,32 +51,34 @@ pub struct ShardReplica {
     pub(super) clients: BTreeMap<OpId, Token>,
     /// Callers that wait until enough replicas hold an item. At most as many as there are tokens.
     pub(super) watchers: Vec<AckWatcher>,
-    /// The proposal in hand, and why it was refused.
+    /// The token of the proposal being processed. `refused` holds the reason if the core refused it.
     pub(super) proposing: Option<Token>,
     pub(super) refused: Option<Refusal>,
-    /// The batch of the proposals in hand.
+    /// The batch to which the proposal being processed is added.
     pub(super) draft: Option<Batch>,
-    /// A proposal was refused for the bytes in flight.
+    /// Whether a proposal was refused because too many bytes were in flight.
     pub(super) wants_bytes: bool,
     pub(super) sources: Sources,
     pub(super) receiver: Receiver,
-    /// Writes to be repeated whose values are not in memory; and whether a job is reading some.
+    /// The writes to resend whose values are not in memory. `repeating` is set while a job is reading such
+    /// values.
     pub(super) repeats: Vec<(StoreId, Lane, Message)>,
     pub(super) repeating: bool,
     pub(super) floors: GcWatermarks,
     pub(super) pause: Pause,
-    /// Tombstones up to here may be missing in the tree, dropped where it came from.
+    /// The op id up to which the tree may lack tombstones, because they were purged at the source of its
+    /// files.
     pub(super) without_tombstones: OpId,
-    /// Since when a record waits for others to become durable with.
+    /// The time since which a lazy record has been waiting to be synced with other records.
     pub(super) lazy_since: Option<Moment>,
     pub(super) halted: Option<kvorum_engine::Error>,
     pub(super) again: VecDeque<(Input, Attachment)>,
-    /// Kept for its memory.
+    /// A buffer for the core's effects, kept to avoid allocation.
     pub(super) effects: Effects,
 }
 
 impl ShardReplica {
-    /// Takes one input; what the member wants is added to `out`. Waits for nothing.
+    /// Processes one input and appends the results to `out`. Never blocks.
     pub fn step(&mut self, now: Moment, input: ReplicaInput, out: &mut Outbox) {
         if self.halted.is_some() {
             return;
@@ -114,12 +117,12 @@ impl ShardReplica {
             Message::Write { item, .. } => {
                 let only_frees = match self.store.admission() {
                     Ok(()) => false,
-                    // What a leader has taken needs a majority, and devices mostly fill up together: half of the reserve is for that.
+                    // An item that the leader has accepted needs a majority, and disks tend to fill up at the
+                    // same time. So half of the reserve may be used for such items.
                     Err(Error::DiskFull { available_bytes, needed_bytes, .. }) => {
                         available_bytes < needed_bytes / 2
                     }
-                    // What finds no capacity is sent again; nothing is acknowledged that is not
-                    // stored.
+                    // Drop the write without acknowledging it. The leader will resend it.
                     Err(_) => return,
                 };
                 let Ok(payload) = Payload::parse(payload) else {
@@ -129,7 +132,8 @@ impl ShardReplica {
                 if only_frees && !payload.frees() {
                     return;
                 }
-                // Over what is stored, not what was told: else the comparison of digests would compare nothing.
+                // Compute the digest from the data to be stored instead of trusting the leader's; otherwise
+                // comparing digests would detect nothing.
                 if !payload.is_read_back() {
                     item.digest = payload.digest(item.op);
                 }
@@ -137,7 +141,7 @@ impl ShardReplica {
                 Attachment::WriteSet(payload)
             }
             Message::Piece(piece) => {
-                // Once the core has taken a piece, the source does not send it again.
+                // Validate the piece first: once the core has accepted it, the source does not send it again.
                 if let Err(expected) = check_piece(piece.way, &payload) {
                     tracing::warn!(%from, expected, "a piece of a transfer makes no sense: dropped");
                     return;
@@ -145,7 +149,8 @@ impl ShardReplica {
                 Attachment::Piece(payload)
             }
             Message::Adopt(adopt) => {
-                // Every epoch begins with all that was committed before it, unless disks were rolled back.
+                // Every epoch starts with everything committed before it, unless disks were rolled back.
+                // Refuse an epoch that does not.
                 let applied = self.replica.applied().op;
                 let is_current =
                     adopt.promise.epoch >= self.promised() && adopt.promise.epoch > applied.epoch();
@@ -160,7 +165,8 @@ impl ShardReplica {
         self.feed(now, Input::Message { from, message }, beside, out);
     }
 
-    /// Gives the core an input, carries out what it wants, and gives it what follows from that.
+    /// Passes an input to the core and executes its effects, then does the same for any inputs that they
+    /// generate.
     pub(super) fn feed(&mut self, now: Moment, input: Input, beside: Attachment, out: &mut Outbox) {
         self.again.push_back((input, beside));
         while let Some((input, beside)) = self.again.pop_front() {
@@ -186,7 +192,7 @@ impl ShardReplica {
         self.notify_watchers(now, out);
     }
 
-    /// The store made everything up to the sequence durable.
+    /// Handles the store's report that everything up to `sequence` is durable.
     fn durable(&mut self, now: Moment, sequence: u64, out: &mut Outbox) {
         let Some((upto, applied)) = self.records.advance(sequence) else { return };
         if let Some(applied) = applied {
@@ -200,7 +206,7 @@ impl ShardReplica {
         self.feed(now, Input::Persisted { upto }, Attachment::Nothing, out);
     }
 
-    /// Records that could wait have waited long enough.
+    /// Requests a sync if a lazy record has waited for `lazy_micros`.
     fn sync_records(&mut self, now: Moment, out: &mut Outbox) {
         if let (Some(since), Some(last)) = (self.lazy_since, self.records.last())
             && now.micros_since(since) >= self.config.lazy_micros
@@ -219,7 +225,8 @@ impl ShardReplica {
         out.halted = Some(error);
     }
 
-    /// Answers all who wait, because this member won't.
+    /// Completes all waiting requests, because this replica will not finish them: writes with `Unknown`, the
+    /// others with `Again`.
     pub fn abandon(&mut self, out: &mut Outbox) {
         for (_, token) in std::mem::take(&mut self.clients) {
             out.done.push((token, Done::Unknown));
@@ -229,7 +236,7 @@ impl ShardReplica {
         out.done.extend(readers.map(|token| (token, Done::Again)));
     }
 
-    /// Drops what is at or below the applied index.
+    /// Publishes a new applied index, and drops the cached notes at or below it.
     pub(super) fn show(&mut self, applied: OpId, out: &mut Outbox) {
         while let Some(first) = self.tail.first_entry().filter(|first| *first.key() <= applied) {
             first.remove();
@@ -237,7 +244,7 @@ impl ShardReplica {
         out.visible = out.visible.max(Some(applied));
     }
 
-    /// The note of an item above the applied index.
+    /// Returns the note of an item above the applied index.
     pub(super) fn note_of(&self, op: OpId) -> Option<crate::log_entry::LogEntry> {
         self.tail.get(&op).and_then(|bytes| log_entry::decode(op, bytes).ok())
     }

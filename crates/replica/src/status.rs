@@ -5,70 +5,71 @@ use kvorum_catalog::ShardId;
 use kvorum_engine::Tree;
 use kvorum_sync::{Epoch, OpId, RoleName, StoreId};
 
-/// What a member is now.
+/// The current role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// It leads.
+    /// The replica is the leader.
     Leading {
-        /// In this epoch.
+        /// The epoch that it leads.
         epoch: Epoch,
     },
-    /// It was nominated and is on its way to lead.
+    /// The replica was nominated and is not the leader yet.
     Managing {
-        /// In this epoch.
+        /// The epoch for which it was nominated.
         epoch: Epoch,
     },
-    /// It follows.
+    /// The replica is a follower.
     Following {
-        /// Whom, as far as is known.
+        /// The leader, if known.
         leader: Option<StoreId>,
     },
-    /// Its leader can't be reached.
+    /// The replica's leader is unreachable.
     Alone {
-        /// Whom it followed.
+        /// The leader that the replica followed, if known.
         leader: Option<StoreId>,
     },
-    /// The store refused a record.
+    /// The replica is halted because the store rejected a record.
     Halted,
 }
 
-/// What a member has, for people.
+/// A summary of a replica's state, for operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// What it is.
+    /// The replica's role.
     pub role: ReplicaRole,
-    /// The epoch that it has adopted.
+    /// The adopted epoch.
     pub epoch: Epoch,
-    /// The epoch that it promised.
+    /// The promised epoch.
     pub promised: Epoch,
-    /// Everything up to here is final, and here.
+    /// The applied index, up to which every item is committed and stored locally.
     pub applied: OpId,
-    /// Everything up to here is committed, as far as is known here.
+    /// The commit index, as far as this replica knows it.
     pub committed: OpId,
-    /// Items above the applied index.
+    /// The number of items above the applied index.
     pub tail_items: usize,
-    /// Values of items that are proposed and not committed, in bytes.
+    /// The size in bytes of the values that are proposed but not yet committed.
     pub flight_bytes: usize,
-    /// Whether a view at the applied index may be shown.
+    /// Whether reads at the applied index are allowed.
     pub readable: bool,
-    /// Transfers out of this member.
+    /// The number of transfers that this replica is serving.
     pub serving: usize,
-    /// Whether data for it is in flight.
+    /// Whether this replica is receiving a transfer.
     pub receiving: bool,
 }
 
 impl ShardReplica {
-    /// Which shard it is a member of.
+    /// Returns the shard that this replica belongs to.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The tree with its data. Another one after a step whose outbox says so.
+    /// Returns the tree that holds the replica's data. A step that replaces the tree reports this in its
+    /// outbox.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// What it is.
+    /// Returns the replica's current role.
     pub fn role(&self) -> ReplicaRole {
         if self.halted.is_some() {
             return ReplicaRole::Halted;
@@ -82,47 +83,50 @@ impl ShardReplica {
         }
     }
 
-    /// The leader, as far as is known: this member or another.
+    /// Returns the leader as far as this replica knows, which may be the replica itself.
     pub fn leader(&self) -> Option<StoreId> {
         self.replica.leader()
     }
 
-    /// The epoch that it promised: a nomination must be above it.
+    /// Returns the promised epoch. A nomination must have a higher one.
     pub fn promised(&self) -> Epoch {
         self.replica.promise().epoch
     }
 
-    /// Why it is halted, if it is.
+    /// Returns the error that halted the replica, if any.
     pub fn halted(&self) -> Option<&kvorum_engine::Error> {
         self.halted.as_ref()
     }
 
-    /// Whether a member or learner holds everything but what is on its way to it (leader).
+    /// Returns whether a member or learner lacks only items that are in flight to it. Always false unless
+    /// this replica is the leader.
     pub fn is_caught_up(&self, store: StoreId) -> bool {
         self.halted.is_none() && self.replica.caught_up(store)
     }
 
-    /// How many items a member or learner has not acknowledged (leader).
+    /// Returns the number of items that a member or learner has not acknowledged, or 0 if this replica is not
+    /// the leader.
     pub fn lacks(&self, store: StoreId) -> u64 {
         self.replica.lacks(store).unwrap_or(0)
     }
 
-    /// Whether data that others have is on its way here: named manager now, it would lead only once it holds it.
+    /// Returns whether this replica is adopting an epoch or catching up. If it were nominated now, it could
+    /// lead only after receiving the missing data.
     pub fn is_behind(&self) -> bool {
         self.halted.is_none() && self.replica.is_behind()
     }
 
-    /// Whether it has dropped its data, and counts in no majority until it has it again.
+    /// Returns whether the replica has dropped its data and counts in no majority until it has caught up.
     pub fn is_rebuilding(&self) -> bool {
         self.replica.replica_state() != kvorum_sync::ReplicaState::Complete
     }
 
-    /// The progress of the transfers that it is sending.
+    /// Returns the progress of the transfers that this replica is sending.
     pub fn transfers(&self) -> impl Iterator<Item = crate::transfer::Sending> {
         self.sources.progress()
     }
 
-    /// Whether it needs no tick until the next input.
+    /// Returns whether the replica needs no tick until the next input.
     pub fn is_idle(&self) -> bool {
         self.halted.is_some()
             || (self.replica.is_idle()
@@ -133,7 +137,7 @@ impl ShardReplica {
                 && self.waiting.is_empty())
     }
 
-    /// Its figures.
+    /// Returns a summary of the replica's state.
     pub fn status(&self) -> ReplicaStatus {
         ReplicaStatus {
             role: self.role(),

@@ -7,12 +7,14 @@ use crate::replica::ShardReplica;
 use kvorum_sync::{Input, Moment, OpId, RoleName};
 
 impl ShardReplica {
-    /// Raises the GC watermarks; every second or so. `history_micros`: for how long overwritten
-    /// values stay readable. `passed_ms`: a time that has surely passed, in Unix milliseconds: that
-    /// of the items comes from a single clock.
+    /// Raises the GC watermarks. Call this about once a second.
+    ///
+    /// `history_micros` is how long overwritten values stay readable. `passed_ms` is a time, in Unix
+    /// milliseconds, that has definitely passed. It is needed because the time of an item comes from a single
+    /// clock.
     ///
     /// # Errors
-    /// `Invalid` if the tree was dropped.
+    /// Returns `Invalid` if the tree was dropped.
     pub fn upkeep(
         &mut self,
         now: Moment,
@@ -35,7 +37,7 @@ impl ShardReplica {
             self.tree.set_tombstone_floor(tombstones.version())?;
             self.floors.tombstones = tombstones;
         }
-        // Something exists in the whole millisecond in which it expires.
+        // Subtract one, because a key still exists during the whole millisecond in which it expires.
         self.tree.set_expiry_floor(self.floors.time_ms.min(passed_ms).saturating_sub(1))?;
         let GcWatermarks { history, tombstones, .. } = self.floors;
         self.tree.retain_notes_from(history.version() + 1);
@@ -44,7 +46,8 @@ impl ShardReplica {
         Ok(())
     }
 
-    /// Up to here all members know of deletions, or have been away for too long.
+    /// Returns the op id up to which every member has either received all deletions or been away for longer
+    /// than the tombstone grace period.
     fn known_everywhere(&self, now: Moment) -> OpId {
         let aged = self.floors.aged(now, self.config.tombstone_micros);
         match self.replica.slowest_applied() {

@@ -1,4 +1,5 @@
-//! What one item writes: as it travels beside messages, as it goes into a batch, and its digest.
+//! The writes of one item: their encoding as a message payload, their conversion into a batch, and their
+//! digest.
 //!
 //! ```text
 //! flags (1: everything is cleared first · 2: read back from a tree) │ write │ write │ …
@@ -19,15 +20,16 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const EXPIRES: u8 = 16;
 
-/// What writes that delete may add: the record of a request's id.
+/// The number of bytes that a deleting item may add and still count as freeing space. This allows for the
+/// record of a request id.
 const FREES_BESIDE_BYTES_MAX: usize = 4 << 10;
 
-/// The hash by which the log names a key of a tree.
+/// Returns the hash by which the log identifies a tree key.
 pub fn key_hash(tree_key: &[u8]) -> KeyHash {
     KeyHash(xxh3_64(tree_key))
 }
 
-/// The writes of an item, as they are gathered. No key twice.
+/// A builder for the writes of an item. No key may be written twice.
 #[derive(Debug, Clone)]
 pub struct WriteSet {
     bytes: Vec<u8>,
@@ -41,12 +43,12 @@ impl Default for WriteSet {
 }
 
 impl WriteSet {
-    /// None: an item that carries only the time.
+    /// Creates an empty set. An item without writes only advances the shard's time.
     pub fn new() -> WriteSet {
         WriteSet::default()
     }
 
-    /// None yet, with memory for so many keys, which take so many bytes with their values.
+    /// Creates an empty set with room for `keys` keys that take `bytes` bytes together with their values.
     pub fn with_capacity(keys: usize, bytes: usize) -> WriteSet {
         let mut bytes = Vec::with_capacity(1 + bytes);
         bytes.push(0);
@@ -64,32 +66,34 @@ impl WriteSet {
         self.head(DELETE, tree_key, attributes);
     }
 
-    /// Everything in the tree is deleted before the other writes of the item.
+    /// Makes the item delete everything in the tree before its other writes.
     pub fn clear(&mut self) {
         self.set(CLEARS);
     }
 
-    /// Whether there is nothing in it.
+    /// Returns whether the set contains neither a write nor a clear.
     pub fn is_empty(&self) -> bool {
         self.bytes == [0]
     }
 
-    /// Its size in bytes.
+    /// Returns the encoded size in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Keys that are written.
+    /// Returns the number of keys written.
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// The compaction of the tree that it is read from may have made tombstones of what expired: its digest is not that of what was written.
+    /// Marks the writes as read back from a tree. Compaction may have turned expired values into tombstones,
+    /// so their digest may differ from that of the original writes.
     pub(super) fn mark_read_back(&mut self) {
         self.set(READ_BACK);
     }
 
-    /// Whether they delete, and add hardly anything beside: a full device takes them.
+    /// Returns whether the writes add no data, or delete and add very little. Such writes are accepted on a
+    /// full disk.
     pub fn frees(&self) -> bool {
         self.clone().finish().frees()
     }
@@ -120,7 +124,7 @@ fn push_head(out: &mut Vec<u8>, kind: u8, tree_key: &[u8], expires_at: Option<u6
     put_counted(out, tree_key);
 }
 
-/// Adds one encoded write.
+/// Appends one encoded write.
 pub(super) fn push_write<B: AsRef<[u8]>>(out: &mut Vec<u8>, write: &Write<B>) {
     let kind = if write.value.is_some() { PUT } else { DELETE };
     push_head(out, kind, write.key.as_ref(), write.expires_at, write.tag);
@@ -133,18 +137,18 @@ pub(super) fn keys_of(clears: bool, hashes: &[KeyHash]) -> Keys {
     if clears { Keys::All } else { Keys::Of(ShortList::of(hashes)) }
 }
 
-/// One write. `B`: bytes, borrowed or shared.
+/// A single put or delete. `B` is a borrowed or shared byte string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Write<B = Bytes> {
     pub(super) key: B,
-    /// None: deleted.
+    /// The value, or `None` for a delete.
     pub(super) value: Option<B>,
     pub(super) expires_at: Option<u64>,
     pub(super) tag: u8,
 }
 
 impl<'b> Write<&'b [u8]> {
-    /// Reads a write that borrows from what it is read from.
+    /// Decodes a write that borrows from the reader's buffer.
     pub(super) fn borrow(reader: &mut Reader<'b>) -> Result<Write<&'b [u8]>, Expected> {
         let kind = reader.u8("a write")?;
         let tag = reader.u8("a tag")?;
@@ -175,7 +179,7 @@ impl<B: AsRef<[u8]>> Write<B> {
     }
 }
 
-/// The writes of an item, whole and checked.
+/// The complete, validated writes of an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Payload {
     bytes: Bytes,
@@ -183,7 +187,7 @@ pub(super) struct Payload {
 }
 
 impl Payload {
-    /// Checks bytes that came from elsewhere.
+    /// Validates untrusted bytes as a payload.
     pub(super) fn parse(bytes: Bytes) -> Result<Payload, Expected> {
         let mut reader = Reader::new(&bytes);
         let flags = reader.u8("flags")?;
@@ -214,7 +218,8 @@ impl Payload {
         self.keys == Keys::All
     }
 
-    /// Whether it deletes, and adds hardly anything beside: a full device takes it.
+    /// Returns whether the writes add no data, or delete and add very little. Such writes are accepted on a
+    /// full disk.
     pub(super) fn frees(&self) -> bool {
         let (mut deletes, mut added) = (self.clears(), 0);
         for write in self.writes() {
@@ -232,11 +237,11 @@ impl Payload {
         self.encoded().map(|(_, write)| write)
     }
 
-    /// Each write with its bytes.
+    /// Returns each write together with its encoding.
     fn encoded(&self) -> impl Iterator<Item = (&[u8], Write<&[u8]>)> {
         let mut reader = Reader::new(&self.bytes);
         let _flags = reader.u8("flags");
-        // Checked when it was made: it ends at the end.
+        // The payload was validated when it was created, so decoding stops only at its end.
         std::iter::from_fn(move || {
             let start = self.bytes.len() - reader.left();
             let write = if reader.is_done() { None } else { Write::borrow(&mut reader).ok() }?;
@@ -245,7 +250,7 @@ impl Payload {
         })
     }
 
-    /// The digest of what is stored under this op id.
+    /// Returns the digest of these writes when they are stored under `op`.
     pub(super) fn digest(&self, op: OpId) -> Digest {
         let mut sum = Digest::default();
         if self.clears() {

@@ -1,4 +1,4 @@
-//! What travels beside a piece.
+//! The encoding of the payload of a transfer piece.
 //!
 //! ```text
 //! items   flags (1: the last piece) │ op id u64 · note (counted) · writes (counted) │ …
@@ -15,7 +15,7 @@ use kvorum_sync::{OpId, TransferKind};
 const LAST: u8 = 1;
 const LISTS: u8 = 2;
 
-/// A piece in the making.
+/// A builder for the payload of a piece.
 #[derive(Debug)]
 pub(super) struct PieceOut(Vec<u8>);
 
@@ -24,7 +24,8 @@ impl PieceOut {
         PieceOut(vec![0])
     }
 
-    /// One that will take about so many bytes: growing step by step costs as much as reading what goes into it.
+    /// Creates a builder with room for about `bytes` bytes. Growing the buffer incrementally would cost as
+    /// much as reading the data.
     pub(super) fn with_capacity(bytes: usize) -> PieceOut {
         let mut piece = Vec::with_capacity(bytes + bytes / 16);
         piece.push(0);
@@ -51,7 +52,7 @@ impl PieceOut {
         push_write(&mut self.0, write);
     }
 
-    /// Comes first.
+    /// Adds the list of files, which must precede all chunks.
     pub(super) fn list<'f>(&mut self, files: impl ExactSizeIterator<Item = (&'f str, u64)>) {
         self.flag(LISTS);
         put_varint(&mut self.0, files.len() as u64);
@@ -74,7 +75,7 @@ impl PieceOut {
     pub(super) fn finish(mut self, last: bool) -> Bytes {
         if last {
             self.flag(LAST);
-            // It is kept for a while, and may be short.
+            // The last piece may be short and is cached for a while, so release its spare capacity.
             self.0.shrink_to_fit();
         }
         self.0.into()
@@ -87,12 +88,12 @@ impl PieceOut {
     }
 }
 
-/// Whether a piece says that it is its transfer's last.
+/// Returns whether a piece is flagged as the last one of its transfer.
 pub(super) fn is_last(piece: &Bytes) -> bool {
     piece.first().is_some_and(|flags| flags & LAST != 0)
 }
 
-/// An item of a piece.
+/// An item decoded from a piece.
 pub(super) struct ItemIn {
     pub(super) op: OpId,
     pub(super) note: Bytes,
@@ -111,15 +112,16 @@ pub(super) fn items(piece: &Bytes) -> Result<Vec<ItemIn>, Expected> {
     Ok(items)
 }
 
-/// What a piece of a delta brings.
+/// A change decoded from a piece of a delta.
 pub(super) enum Change<'p> {
-    /// Everything up to this version is deleted. Comes before all entries.
+    /// A clear, which deletes everything up to this version. Clears precede all entries.
     Clear(u64),
     /// An entry with its version.
     Entry(u64, Write<&'p [u8]>),
 }
 
-/// Reads a piece of a delta, and keeps nothing of it: there may be thousands of short entries.
+/// Decodes a piece of a delta and calls `each` for every change. The changes are not collected, because there
+/// may be thousands of short entries.
 pub(super) fn delta(piece: &Bytes, mut each: impl FnMut(Change<'_>)) -> Result<(), Expected> {
     let mut reader = begin(piece)?;
     let clears = reader.list(8, "clears", |reader| reader.u64("a version"))?;
@@ -136,11 +138,11 @@ pub(super) struct Chunk {
     pub(super) file: usize,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
-    /// Of the whole file, with its last part.
+    /// The hash of the whole file, set on its last chunk.
     pub(super) hash: Option<u128>,
 }
 
-/// Parts of files of a piece, and the list of all with the first one.
+/// A decoded piece of a file transfer. The first piece also contains the list of all files.
 pub(super) struct FilesPiece {
     pub(super) list: Option<Vec<(String, u64)>>,
     pub(super) chunks: Vec<Chunk>,
@@ -167,7 +169,7 @@ pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
     Ok(FilesPiece { list, chunks })
 }
 
-/// Whether a piece is whole.
+/// Checks that a piece can be decoded completely.
 pub(crate) fn check(way: TransferKind, piece: &Bytes) -> Result<(), Expected> {
     match way {
         TransferKind::Items => items(piece).map(drop),
@@ -184,7 +186,8 @@ fn begin(piece: &Bytes) -> Result<Reader<'_>, Expected> {
     Ok(reader)
 }
 
-/// The name of a file of a tree: a number, so that it can lead nowhere else.
+/// Reads the name of a tree's file. The stem must be a number, so that the name cannot refer to a path
+/// outside the directory.
 fn name(reader: &mut Reader<'_>) -> Result<String, Expected> {
     let bytes = reader.counted("a file's name")?;
     let name = std::str::from_utf8(&bytes).map_err(|_| "a file's name")?;
@@ -193,7 +196,7 @@ fn name(reader: &mut Reader<'_>) -> Result<String, Expected> {
     if is_number { Ok(name.to_owned()) } else { Err("the name of a table or blob file") }
 }
 
-/// A piece of each way.
+/// Returns a sample piece for each kind of transfer.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn one_of_each(payload: &Payload) -> [(TransferKind, Bytes); 3] {
     let mut items = PieceOut::new();

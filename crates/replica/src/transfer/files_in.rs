@@ -1,5 +1,6 @@
-//! The receiver's side of shipped files: into a folder, hashed as they come, then as a whole into a tree of their own. That tree takes the place
-//! of the member's with the record that moves the applied index: until then the member has all that it ever had.
+//! The receiving side of a file transfer. Files are written to a directory and hashed as they arrive, then
+//! ingested together into a new tree. That tree replaces the replica's tree with the record that advances the
+//! applied index, so until then the replica keeps all its data.
 
 use super::chunk::{Chunk, FilesPiece};
 use super::{disk, remove_folder, write};
@@ -11,16 +12,16 @@ use kvorum_sync::{OpId, TransferId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of a batch that copies items, about.
+/// The approximate size of a batch that copies items, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Files of one transfer.
+/// The files received in one transfer.
 pub(crate) struct FilesIn {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     pub(crate) transfer: TransferId,
     pub(crate) ceiling: OpId,
-    /// Where it all goes.
+    /// The new tree into which the files are ingested.
     pub(crate) tree: Tree,
     files: Vec<Incoming>,
 }
@@ -35,7 +36,7 @@ struct Incoming {
 }
 
 impl FilesIn {
-    /// Makes the folder and the tree. Blocks.
+    /// Creates the directory and the tree. Blocks.
     pub(super) fn begin(
         (fs, store): (&Arc<dyn Fs>, &Store),
         (dir, name): (&Path, &str),
@@ -46,7 +47,7 @@ impl FilesIn {
         Ok(FilesIn { fs: Arc::clone(fs), dir: dir.to_owned(), transfer, ceiling, tree, files: Vec::new() })
     }
 
-    /// Writes what a piece brought. Blocks.
+    /// Writes the chunks of a piece to their files. Blocks.
     pub(super) fn take(&mut self, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
         if let Some(list) = list.filter(|_| self.files.is_empty()) {
@@ -69,7 +70,8 @@ impl FilesIn {
         Ok(())
     }
 
-    /// Everything is here: takes the files into the tree, and from the member's tree its items above the ceiling. Blocks.
+    /// Completes the transfer: ingests the files into the new tree, and copies the items above the ceiling
+    /// from the replica's tree `own`. Blocks.
     pub(super) fn finish(&mut self, store: &Store, own: &Tree, tail: &[OpId]) -> Result<()> {
         if let Some(file) = self.files.iter().find(|file| !file.done) {
             return Err(Error::Invalid(format!("{} did not come whole", file.path.display())).into());
@@ -97,14 +99,15 @@ impl FilesIn {
         remove_folder(&*self.fs, &self.dir)
     }
 
-    /// Removes folder and tree. Blocks.
+    /// Removes the directory and the tree. Blocks.
     pub(super) fn remove(&self, store: &Store) -> Result<()> {
         store.drop_tree(&self.tree.name())?;
         remove_folder(&*self.fs, &self.dir)
     }
 }
 
-/// The record that installs the tree comes later in the log: it is durable only together with this.
+/// Writes `batch` without a sync. The record that installs the tree comes later in the log, so it cannot
+/// become durable without this batch.
 fn written(store: &Store, batch: &Batch) -> Result<()> {
     let _later = write(store, batch, Durability::Buffered)?;
     Ok(())

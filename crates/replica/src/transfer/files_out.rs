@@ -1,4 +1,5 @@
-//! The source's side of shipped files: links to them in a folder of their own, read chunk by chunk.
+//! The sending side of a file transfer. The tree's files are hard-linked into a separate directory and read
+//! chunk by chunk.
 
 use super::chunk::PieceOut;
 use super::{disk, remove_folder};
@@ -14,7 +15,7 @@ pub(super) struct FilesOut {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     files: Vec<(PathBuf, u64)>,
-    /// The file in hand, how far it was read, and the hash of that.
+    /// The index of the current file. The next fields hold its handle, the read offset and the hash so far.
     at: usize,
     open: Option<Arc<dyn File>>,
     offset: u64,
@@ -25,14 +26,14 @@ pub(super) struct FilesOut {
 impl FilesOut {
     /// Links the files of the tree into `dir`. Blocks.
     pub(super) fn export(fs: &Arc<dyn Fs>, tree: &Tree, dir: &Path) -> Result<FilesOut> {
-        // If the removal fails too, the next start removes the folder.
+        // If the removal fails too, the directory is removed at the next start.
         let files = tree.export(dir).inspect_err(|_| drop(remove_folder(&**fs, dir)))?.files;
         let (fs, dir) = (Arc::clone(fs), dir.to_owned());
         let hasher = disk::Hasher::new();
         Ok(FilesOut { fs, dir, files, at: 0, open: None, offset: 0, hasher, listed: false })
     }
 
-    /// The next piece, and whether it is the last. Blocks.
+    /// Returns the next piece, and whether it is the last one. Blocks.
     pub(super) fn next(&mut self, bytes: usize) -> Result<(Bytes, bool)> {
         let mut out = PieceOut::new();
         if !self.listed {

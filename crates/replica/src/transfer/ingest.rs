@@ -1,4 +1,4 @@
-//! A replica's transfers into it: takes their pieces, and hands out one job at a time.
+//! The handling of incoming transfers: queues their pieces and issues one disk job at a time.
 
 use super::receive::{ReceiveJob, Received};
 use super::receiver::Work;
@@ -11,7 +11,7 @@ use kvorum_catalog::keys::tree_name;
 use kvorum_sync::{Input, Message, Moment, OpId, TransferId, TransferKind};
 
 impl ShardReplica {
-    /// A piece came.
+    /// Stages a received piece, or queues it for storage.
     pub(crate) fn ingest(
         &mut self,
         (transfer, number): (TransferId, u64),
@@ -30,7 +30,8 @@ impl ShardReplica {
             return;
         };
         if self.receiver.current != Some(transfer) {
-            // Files of two transfers never mix, and only one transfer of what is final is in flight.
+            // Discard the files of any other transfer. Files of two transfers must not mix, and only one
+            // transfer of committed data runs at a time.
             self.receiver.discard();
         }
         match way {
@@ -47,7 +48,7 @@ impl ShardReplica {
         }
     }
 
-    /// Hands out the next job, if none is out.
+    /// Issues the receiver's next job, unless one is running.
     pub(crate) fn start_receiving(&mut self, out: &mut Outbox) {
         if self.receiver.busy {
             return;
@@ -81,7 +82,7 @@ impl ShardReplica {
                 Some(ReceiveJob::Begin { fs: self.fs.clone(), dir, name, transfer, ceiling })
             }
             Work::Files { transfer, number, payload } => {
-                // Without files its transfer is void.
+                // If the transfer's files are gone, it was cancelled, so skip the piece.
                 let files = self.receiver.files.take_if(|files| files.transfer == transfer)?;
                 let tail = self.tail.keys().copied().filter(|op| *op > files.ceiling).collect();
                 Some(ReceiveJob::Files { files, number, payload, own: self.tree.clone(), tail })
@@ -96,7 +97,7 @@ impl ShardReplica {
         }
     }
 
-    /// A job of the receiver ended.
+    /// Processes the result of a receiver job.
     pub(crate) fn received(&mut self, now: Moment, received: Received, out: &mut Outbox) {
         self.receiver.busy = false;
         match received {
@@ -136,12 +137,12 @@ impl ShardReplica {
                 }
             }
             Received::Data { transfer, numbers, upto, result } => match result {
-                // A receiver that continued at another source would not get it again.
+                // Halt instead of switching sources: a transfer resumed elsewhere would not resend this data.
                 Err(error) if !self.receiver.void => self.halt(error, out),
                 Err(_) => {}
                 Ok(()) => {
                     if let Some(upto) = upto {
-                        // Of an item that came as a delta only the newest versions are there.
+                        // A delta contains only the newest version of each key, so its items are incomplete.
                         self.row.floor = self.row.floor.max(upto);
                         self.shipped(now, (upto, OpId::ZERO), out);
                     }
@@ -153,16 +154,18 @@ impl ShardReplica {
         }
     }
 
-    /// Floors came with the data: told before the answer for the last piece.
+    /// Reports the GC watermarks that a transfer implies. Must precede the `Ingested` input for the last
+    /// piece.
     fn shipped(&mut self, now: Moment, (floor, gc_floor): (OpId, OpId), out: &mut Outbox) {
         self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
     }
 
-    /// Files that came can't be stored: another source is asked, and sends them from the start.
+    /// Handles received files that cannot be stored by switching to another source, which sends its files
+    /// from the start.
     fn failed(&mut self, now: Moment, transfer: TransferId, why: &str, out: &mut Outbox) {
         let (namespace, index) = (self.shard.namespace, self.shard.index);
         tracing::warn!(namespace_id = namespace, index, why, "files of a transfer can't be stored here");
-        // As if the source had said so.
+        // Make the core switch sources as if the source had refused the transfer.
         let input = Input::Message { from: self.replica.id(), message: Message::CannotServe { transfer } };
         self.feed(now, input, Attachment::Nothing, out);
     }

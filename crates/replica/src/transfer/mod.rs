@@ -1,4 +1,5 @@
-//! Data between members: what a source reads from a pinned snapshot, what a receiver stores. All of it waits for the disk, so all of it is jobs.
+//! Data transfers between replicas: the source reads from a pinned snapshot, and the receiver stores the
+//! data. Both block on the disk, so both run as jobs.
 
 mod chunk;
 mod files_in;
@@ -29,10 +30,10 @@ use std::path::{Path, PathBuf};
 /// Separates a shard's name from the number of a tree that is being built.
 pub(crate) const MADE: char = '~';
 
-/// The folder in a store's folder for files in flight.
+/// The subdirectory of a store that holds the files of running transfers.
 const FOLDER: &str = "transfers";
 
-/// A folder for the files of one transfer of a shard.
+/// Returns the directory for the files of one transfer of a shard.
 fn folder(store: &Path, shard: ShardId, which: &str) -> PathBuf {
     store.join(FOLDER).join(format!("{}-{which}", stem(shard)))
 }
@@ -41,8 +42,8 @@ fn stem(shard: ShardId) -> String {
     format!("{}-{}", shard.namespace, shard.index)
 }
 
-/// Writes data that other replicas have. Waits for capacity, but accepts it whatever its size: its
-/// leader may have had more memory than this store. Blocks.
+/// Writes data that other replicas already store. Waits for capacity, but accepts a batch of any size,
+/// because the leader may have had more memory than this store. Blocks.
 fn write(store: &Store, batch: &Batch, durability: Durability) -> kvorum_engine::Result<Commit> {
     match store.write_waiting(batch, durability) {
         Err(kvorum_engine::Error::TooLarge { .. }) => store.write_admitted(batch, durability),
@@ -50,12 +51,13 @@ fn write(store: &Store, batch: &Batch, durability: Durability) -> kvorum_engine:
     }
 }
 
-/// Removes what earlier runs left of a shard's transfers. Blocks.
+/// Removes the files that earlier runs left from a shard's transfers. Blocks.
 pub(super) fn clean_up(fs: &dyn Fs, store: &Path, shard: ShardId) -> Result<()> {
     let root = store.join(FOLDER);
     let own = format!("{}-", stem(shard));
     for entry in disk::list(fs, &root)? {
-        // The end of the shard's place is the first dash behind it.
+        // The prefix ends in a dash, so that it does not match a shard whose index starts with the same
+        // digits.
         if entry.is_dir && entry.name.starts_with(&own) {
             remove_folder(fs, &root.join(&entry.name))?;
         }
@@ -63,7 +65,7 @@ pub(super) fn clean_up(fs: &dyn Fs, store: &Path, shard: ShardId) -> Result<()> 
     Ok(())
 }
 
-/// Removes a folder with the files in it. Blocks.
+/// Removes a directory and the files in it. Blocks.
 fn remove_folder(fs: &dyn Fs, dir: &Path) -> Result<()> {
     for entry in disk::list(fs, dir)? {
         let path = dir.join(&entry.name);

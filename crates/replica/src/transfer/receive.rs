@@ -12,100 +12,100 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// See [`super::Work`], with all it takes.
+/// A [`super::Work`] item together with everything needed to run it as a job.
 pub(crate) enum ReceiveJob {
-    /// An empty tree.
+    /// Creates an empty tree.
     Empty {
-        /// Its name.
+        /// The tree's name.
         name: String,
     },
-    /// A folder and a tree for files.
+    /// Creates the directory and the tree for a file transfer.
     Begin {
-        /// Where the folder is.
+        /// The file system that contains the directory.
         fs: Arc<dyn Fs>,
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
         /// The tree's name.
         name: String,
-        /// Whose files.
+        /// The transfer.
         transfer: TransferId,
-        /// What is above is dropped.
+        /// The version above which entries are dropped.
         ceiling: OpId,
     },
-    /// Parts of files.
+    /// Writes the chunks of one piece of a file transfer.
     Files {
-        /// What is here of them.
+        /// The files received so far.
         files: Box<FilesIn>,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
-        /// What it brought.
+        /// The piece's payload.
         payload: Bytes,
-        /// The member's tree.
+        /// The replica's current tree.
         own: Tree,
-        /// Its items above the ceiling.
+        /// The replica's items above the ceiling.
         tail: Vec<OpId>,
     },
-    /// Items or entries.
+    /// Stores items, or the entries of a delta.
     Data {
-        /// The member's tree.
+        /// The replica's tree.
         tree: Tree,
-        /// Whose.
+        /// The transfer.
         transfer: TransferId,
-        /// What the pieces hold.
+        /// The kind of transfer.
         way: TransferKind,
-        /// What is above is dropped.
+        /// The version above which entries are dropped.
         ceiling: OpId,
-        /// Successive pieces with their numbers: they are stored as one, and wait for the disk once.
+        /// Consecutive pieces with their numbers. They are stored in one batch, so they need only one sync.
         pieces: Vec<(u64, Bytes)>,
-        /// The replica's own items: they are kept as they are.
+        /// The items in the replica's tail, which are left unchanged.
         own: Vec<OpId>,
     },
-    /// Files of no use.
+    /// Removes files that are no longer needed.
     Discard(Box<FilesIn>),
-    /// A tree of no use.
+    /// Drops a tree that has been replaced.
     Retire {
-        /// The shard's name of its tree.
+        /// The name that the shard's tree must have.
         base: String,
-        /// The tree.
+        /// The replaced tree.
         old: Tree,
-        /// What took its place.
+        /// The tree that replaced it.
         new: Tree,
     },
 }
 
-/// What came of it.
+/// The result of a receiver job.
 pub(crate) enum Received {
-    /// Nothing that a caller waits for.
+    /// The job has no result to process.
     Nothing,
-    /// An empty tree.
+    /// The empty tree that was created.
     Empty(kvorum_engine::Result<Tree>),
-    /// Files may come.
+    /// The result of preparing a file transfer.
     Began {
-        /// Whose.
+        /// The transfer.
         transfer: TransferId,
-        /// Where they go.
+        /// The destination of the files, or an error message.
         files: Result<Box<FilesIn>, String>,
     },
-    /// Files came.
+    /// The result of writing a piece of a file transfer.
     Files {
-        /// All of them so far.
+        /// The files received so far.
         files: Box<FilesIn>,
-        /// The piece.
+        /// The number of the piece.
         number: u64,
-        /// Whether it was the last.
+        /// Whether the piece was the last one.
         last: bool,
-        /// Whether they could be stored.
+        /// The result of storing the piece.
         result: Result<(), String>,
     },
-    /// Data came.
+    /// The result of storing items or a delta.
     Data {
-        /// Whose.
+        /// The transfer.
         transfer: TransferId,
         /// The numbers of the pieces.
         numbers: RangeInclusive<u64>,
-        /// Up to where history came in part, behind the last piece.
+        /// Set after the last piece of a delta: the op id up to which the history is incomplete.
         upto: Option<OpId>,
-        /// Whether it could be stored.
+        /// The result of storing the pieces.
         result: kvorum_engine::Result<()>,
     },
     /// The job queue was full.
@@ -113,7 +113,7 @@ pub(crate) enum Received {
 }
 
 impl ReceiveJob {
-    /// Blocks.
+    /// Runs the job. Blocks.
     pub(crate) fn run(self, store: &Store) -> Received {
         match self {
             ReceiveJob::Empty { name } => Received::Empty(store.tree(&name, TreeSettings::with_history())),
@@ -175,7 +175,8 @@ fn take_data(
             return Ok(());
         }
         match write(store, &batch, Durability::Synced) {
-            // Items came from the leader meanwhile, and the applied index passed what the piece holds: the member has that already.
+            // Items from the leader have meanwhile advanced the applied index, and with it the floor, past
+            // part of this data. The replica already has that part, so retry without it.
             Err(Error::BelowFloor { floor: risen, .. }) if risen > floor.version() => {
                 floor = OpId::from_version(risen);
             }
@@ -184,14 +185,15 @@ fn take_data(
     }
 }
 
-/// What pieces hold above the floor and up to the ceiling.
+/// Builds a batch from the data in `pieces` that is above `floor` and at or below `ceiling`.
 fn data_batch(
     tree: &Tree,
     (way, floor, ceiling): (TransferKind, OpId, OpId),
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<Batch> {
-    // A record is about as long as the pieces. Growing it would copy it several times, into fresh pages.
+    // Preallocate, because the batch is about as large as the pieces and growing it would copy it several
+    // times into fresh pages.
     let bytes: usize = pieces.iter().map(|(_, payload)| payload.len()).sum();
     let mut batch = Batch::with_capacity(bytes + bytes / 8);
     let strange = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
@@ -219,7 +221,7 @@ fn data_batch(
     Ok(batch)
 }
 
-/// Gives the shard's name to its tree, and drops the other one.
+/// Gives the shard's name `base` to the tree `new`, and drops the tree `old`.
 fn retire(store: &Store, base: &str, old: &Tree, new: &Tree) -> kvorum_engine::Result<()> {
     let name = new.name();
     if &*name != base {

@@ -1,4 +1,5 @@
-//! What is in flight into a member. One job at a time, in order; what waits is bounded by the receiver's credit.
+//! The state of a replica's incoming transfers. Jobs run one at a time and in order, and the receiver's
+//! credit bounds the queue.
 
 use super::chunk;
 use super::files_in::FilesIn;
@@ -9,22 +10,22 @@ use kvorum_engine::{Error, Sequence, Tree};
 use kvorum_sync::{OpId, TransferId, TransferKind};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Pieces of data are stored together until they have so many bytes.
+/// Consecutive pieces are combined into one batch until they reach this size.
 const AT_ONCE_BYTES: usize = 1 << 20;
 
-/// Something to do.
+/// A unit of work in the receiver's queue.
 pub(crate) enum Work {
-    /// An empty tree for a member that starts over.
+    /// Creates an empty tree for a replica that is rebuilding.
     Empty,
-    /// A folder and a tree for files.
+    /// Creates the directory and the tree for a file transfer.
     Begin { transfer: TransferId, ceiling: OpId },
-    /// What a piece of files brought.
+    /// Stores a piece of a file transfer.
     Files { transfer: TransferId, number: u64, payload: Bytes },
-    /// What a piece of items or of a delta brought.
+    /// Stores a piece that contains items or a delta.
     Data { transfer: TransferId, number: u64, way: TransferKind, ceiling: OpId, payload: Bytes },
-    /// Files that are of no use any more.
+    /// Removes files that are no longer needed.
     Discard(Box<FilesIn>),
-    /// A tree that another one took the place of.
+    /// Drops a tree that has been replaced.
     Retire { old: Tree, new: Tree },
 }
 
@@ -32,24 +33,25 @@ pub(crate) enum Work {
 pub(crate) struct Receiver {
     pub(super) queue: VecDeque<Work>,
     pub(super) busy: bool,
-    /// Files in flight; `None` also while a job has them.
+    /// The files being received. Also `None` while a job owns them.
     pub(super) files: Option<Box<FilesIn>>,
-    /// Whose files they are.
+    /// The transfer that the files belong to.
     pub(super) current: Option<TransferId>,
-    /// The tree that they go into, or went into: what the member stores meanwhile goes there too.
+    /// The tree that is being or has been built from the files. Items that the replica stores meanwhile are
+    /// written to it too.
     pub(super) filling: Option<Tree>,
-    /// All of them: waiting for the record that moves the applied index.
+    /// The completely received files, waiting for the record that advances the applied index.
     pub(super) built: Option<Box<FilesIn>>,
     installed_upto: OpId,
     staged: BTreeMap<OpId, Payload>,
     staged_bytes: usize,
     /// Trees to be dropped once a sequence is durable.
     retiring: VecDeque<(Sequence, Tree, Tree)>,
-    /// Found no capacity; the next one, before all others.
+    /// A job that was refused because the job queue was full. It is retried before all other work.
     pub(super) refused: Option<ReceiveJob>,
-    /// What the job in hand stores is not wanted any more.
+    /// Whether the data that the running job stores is no longer needed.
     pub(super) void: bool,
-    /// Trees and folders made in this run.
+    /// The number of trees and directories created since startup.
     pub(super) made: u64,
 }
 
@@ -58,7 +60,8 @@ impl Receiver {
         self.queue.push_back(work);
     }
 
-    /// A piece of data with those behind it that wait, too: together they wait for the disk once.
+    /// Returns the given piece together with the queued pieces that follow it in the same transfer, so that
+    /// they need only one sync.
     pub(super) fn following(
         &mut self,
         transfer: TransferId,
@@ -92,12 +95,12 @@ impl Receiver {
         self.installed_upto
     }
 
-    /// The values of an item of the basis.
+    /// Returns the staged values of an item of the basis.
     pub(crate) fn staged(&self, op: OpId) -> Option<Payload> {
         self.staged.get(&op).cloned()
     }
 
-    /// The tree that may be installed with an applied index.
+    /// Takes the tree built from files, with its ceiling, if `applied` has reached that ceiling.
     pub(crate) fn take_built(&mut self, applied: OpId) -> Option<(Tree, OpId)> {
         let built = self.built.take_if(|built| built.ceiling <= applied)?;
         (self.filling, self.current) = (None, None);
@@ -105,7 +108,7 @@ impl Receiver {
         Some((built.tree.clone(), built.ceiling))
     }
 
-    /// Another tree took the place of `old`, durably from the sequence on.
+    /// Schedules `old`, which `new` has replaced, to be dropped once `sequence` is durable.
     pub(crate) fn retire(&mut self, sequence: Sequence, old: Tree, new: Tree) {
         self.retiring.push_back((sequence, old, new));
     }
@@ -117,11 +120,12 @@ impl Receiver {
     }
 
     pub(crate) fn drop_transfer(&mut self, _transfer: TransferId) {
-        // The core drops all transfers of an adoption together, and never has one beside.
+        // The id can be ignored: the core drops all transfers of an adoption together, and runs no other
+        // transfer at the same time.
         self.forget();
     }
 
-    /// Nothing of what came is wanted any more.
+    /// Discards all staged, queued and partly received data.
     pub(crate) fn forget(&mut self) {
         self.staged.clear();
         self.staged_bytes = 0;
@@ -131,7 +135,7 @@ impl Receiver {
         self.discard();
     }
 
-    /// The files are of no use any more.
+    /// Queues the received files for removal.
     pub(super) fn discard(&mut self) {
         (self.current, self.filling) = (None, None);
         for files in [self.files.take(), self.built.take()].into_iter().flatten() {

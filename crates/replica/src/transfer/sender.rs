@@ -1,4 +1,5 @@
-//! The transfers out of a member: one job at a time for each, a few pieces kept to be sent again.
+//! The state of a replica's outgoing transfers. Each runs one job at a time and caches a few pieces for
+//! resending.
 
 use super::source::{ReadPiece, Source};
 use crate::jobs::Job;
@@ -9,14 +10,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Pieces kept of a transfer. A receiver asks again for none that is further back than its credit.
+/// The number of pieces cached for each transfer. A receiver never requests a piece that is further back than
+/// its credit.
 pub(super) const PIECES_KEPT: usize = 16;
 
-/// All transfers out of a member. Their number is bounded by the core.
+/// All outgoing transfers of a replica. The core bounds their number.
 #[derive(Default)]
 pub(crate) struct Sources {
     pub(super) serving: BTreeMap<TransferId, Serving>,
-    /// Done with, with links on the disk.
+    /// The sources of ended transfers whose hard links still have to be removed.
     ended: Vec<Source>,
 }
 
@@ -25,7 +27,7 @@ pub(crate) struct Sources {
 pub struct Sending {
     /// The receiver.
     pub to: kvorum_sync::StoreId,
-    /// When it began.
+    /// The time at which the transfer started.
     pub began: kvorum_sync::Moment,
     /// Bytes sent so far.
     pub sent_bytes: u64,
@@ -34,16 +36,16 @@ pub struct Sending {
 }
 
 pub(super) struct Serving {
-    /// `None` for a few single items, and after the last piece.
+    /// The progress to report. `None` for a transfer of single items, and after the last piece.
     pub(super) progress: Option<Sending>,
-    /// Tells a job that waits in the queue not to read.
+    /// Set to make a queued job skip its read.
     pub(super) abandoned: Arc<AtomicBool>,
-    /// None while a job uses it.
+    /// The source, or `None` while a job owns it.
     pub(super) source: Option<Box<Source>>,
     pub(super) needs: OpId,
     pub(super) wanted: VecDeque<u64>,
     pub(super) pieces: VecDeque<(u64, ReadPiece)>,
-    /// Pieces read so far.
+    /// The number of pieces read so far.
     pub(super) read: u64,
     pub(super) ended: bool,
 }
@@ -63,13 +65,13 @@ impl Sources {
         self.serving.values().filter(|serving| !serving.ended).filter_map(|serving| serving.progress)
     }
 
-    /// What a piece carries.
+    /// Returns the payload of a cached piece.
     pub(crate) fn piece(&self, transfer: TransferId, number: u64) -> Bytes {
         let kept = self.serving.get(&transfer).and_then(|serving| serving.kept(number));
         kept.map(|piece| piece.payload.clone()).unwrap_or_default()
     }
 
-    /// The floor of the tree's history must not pass this.
+    /// Returns the op id that the tree's history floor must not pass.
     pub(crate) fn lowest_needed(&self) -> OpId {
         self.serving.values().map(|serving| serving.needs).min().unwrap_or(OpId::MAX)
     }

@@ -1,4 +1,4 @@
-//! A replica's transfers out of it: reads the pieces that receivers want.
+//! The handling of outgoing transfers: reads the pieces that receivers request.
 
 use super::folder;
 use super::sender::{PIECES_KEPT, Serving};
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 impl ShardReplica {
-    /// A receiver wants a piece.
+    /// Handles a request for a piece, either from the cache or by queueing a read.
     pub(crate) fn read_piece(
         &mut self,
         now: Moment,
@@ -27,7 +27,7 @@ impl ShardReplica {
             let parts = (&self.fs, &self.store, &self.tree);
             let source = Source::pin(parts, (way, want, cursor), dir, self.config.piece_bytes);
             let needs = source.needs();
-            // The history may have been cut since the core decided on the way.
+            // The history may have been purged since the core chose the kind of transfer.
             if self.floors.history() > needs || number != 0 {
                 self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
                 return;
@@ -52,7 +52,8 @@ impl ShardReplica {
             self.sources.serving.insert(transfer, serving);
         }
         let Some(serving) = self.sources.serving.get_mut(&transfer) else { return };
-        // A serving that has ended only waits for its job. Its pieces must not pass for those of a new one.
+        // An ended serving only remains until its job returns. Its pieces must not be mistaken for those of a
+        // new serving.
         if let Some(piece) = serving.kept(number).filter(|_| !serving.ended) {
             self.again.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
         } else if serving.ended || number < serving.read {
@@ -111,7 +112,8 @@ impl ShardReplica {
 
 fn piece_read(transfer: TransferId, number: u64, piece: &ReadPiece) -> Input {
     let ReadPiece { items, cursor, last, .. } = piece;
-    // Doubtful items are reported where they were seen.
+    // The list is empty because confirmed `doubtful` items are reported in `items` of the piece in which they
+    // were seen.
     let end = last.then(Vec::new);
     Input::PieceRead { transfer, number, items: items.clone(), cursor: Arc::clone(cursor), end }
 }
@@ -134,7 +136,8 @@ mod tests {
         ShardReplica::open(parts, Moment(0), &mut Outbox::default()).unwrap()
     }
 
-    // A transfer that was asked for anew while the job of its ended serving ran got the pieces that this one had kept.
+    // Regression: a transfer that was requested again while the job of its ended serving was still running
+    // received the pieces cached by that serving.
     #[test]
     fn a_serving_that_has_ended_gives_out_no_piece() {
         let (mut replica, transfer) = (replica(), TransferId { nonce: 2, number: 1 });

@@ -1,4 +1,5 @@
-//! A source of one transfer: reads piece after piece from what it pinned when the transfer began.
+//! The source of one transfer, which reads consecutive pieces from the snapshot pinned when the transfer
+//! started.
 
 use super::chunk::PieceOut;
 use super::files_out::FilesOut;
@@ -13,20 +14,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// A piece as the source's member sends it.
+/// A piece that has been read and is ready to be sent.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadPiece {
     pub(crate) payload: Bytes,
-    /// Items that came complete, or doubtful ones of which something was seen.
+    /// The items that the piece contains whole or, for a delta, the `doubtful` items of which it contains a
+    /// write.
     pub(crate) items: Vec<OpId>,
     pub(crate) cursor: Arc<[u8]>,
     pub(crate) last: bool,
 }
 
-/// Why a source can't go on.
+/// The reason why a source cannot continue.
 #[derive(Debug)]
 pub(crate) struct SourceFailed {
-    /// What the core did not know yet: history at or below is gone, tombstones up to here are.
+    /// The op id at or below which history turned out to be gone, which the core did not know yet. `gc_floor`
+    /// is the equivalent for tombstones.
     pub(crate) floor: OpId,
     pub(crate) gc_floor: OpId,
     pub(crate) why: String,
@@ -38,7 +41,7 @@ impl SourceFailed {
     }
 }
 
-/// Goes into a job to read, and comes back with the piece.
+/// The reading state of one transfer. It is moved into a job, which returns it with the piece.
 pub(crate) struct Source {
     pub(super) abandoned: Arc<AtomicBool>,
     fs: Arc<dyn Fs>,
@@ -47,15 +50,15 @@ pub(crate) struct Source {
     way: TransferKind,
     want: Want,
     piece_bytes: usize,
-    /// For the links of shipped files.
+    /// The directory for the hard links of a file transfer.
     dir: PathBuf,
     state: State,
 }
 
 enum State {
-    /// Begins behind this place.
+    /// Reading has not started. It will start after this cursor.
     Fresh(Arc<[u8]>),
-    /// With their notes.
+    /// The items that remain to be sent, with their notes.
     Items(VecDeque<(OpId, Bytes)>),
     Delta(Box<DeltaOut>),
     Files(Box<FilesOut>),
@@ -63,16 +66,16 @@ enum State {
 
 struct DeltaOut {
     delta: Delta,
-    /// Read and not sent yet.
+    /// The next entry, which has been read but not sent.
     next: Option<DeltaEntry>,
-    /// Sorted.
+    /// The receiver's items whose outcome it does not know, sorted.
     doubtful: Vec<OpId>,
-    /// Told with the first piece.
+    /// The clears, which are sent with the first piece.
     clears: Option<Vec<u64>>,
 }
 
 impl Source {
-    /// Pins what is there now.
+    /// Creates a source that pins a snapshot of the current state.
     pub(super) fn pin(
         (fs, store, tree): (&Arc<dyn Fs>, &Store, &Tree),
         (way, want, cursor): (TransferKind, Want, &Arc<[u8]>),
@@ -92,7 +95,7 @@ impl Source {
         }
     }
 
-    /// The floor of the tree's history must not pass this while the source reads.
+    /// Returns the op id that the tree's history floor must not pass while the source is reading.
     pub(super) fn needs(&self) -> OpId {
         match (&self.want, self.way) {
             (Want::Items(ops), _) => {
@@ -139,7 +142,8 @@ impl Source {
             (Want::Final { since, upto, doubtful }, TransferKind::Delta) => {
                 State::Delta(Box::new(self.delta(*since, *upto, doubtful, behind)?))
             }
-            // Files of two sources never mix, so no place in them means anything elsewhere.
+            // Ignore the cursor: files of two sources never mix, so a position at another source is
+            // meaningless here.
             (Want::Final { .. }, TransferKind::Files) => {
                 let out = FilesOut::export(&self.fs, &self.tree, &self.dir).map_err(SourceFailed::of)?;
                 State::Files(Box::new(out))
@@ -148,7 +152,7 @@ impl Source {
         Ok(())
     }
 
-    /// The items of a small gap within an epoch: all of them have notes here.
+    /// Returns the notes of the items in a small gap within one epoch. Fails unless all of them are present.
     fn items_between(&self, since: OpId, upto: OpId) -> Result<Vec<(OpId, Bytes)>, SourceFailed> {
         let notes = self.tree.notes(since.version() + 1..=upto.version()).map_err(SourceFailed::of)?;
         let wanted = upto.version().saturating_sub(since.version());
@@ -183,13 +187,13 @@ impl Source {
         })?;
         let mut doubtful = doubtful.to_vec();
         doubtful.sort_unstable();
-        // A receiver that continues from a cursor already has the clears. One of an earlier build
+        // A receiver that resumes from a cursor already has the clears. A receiver that runs an older build
         // would apply them again, and so delete the entries that it received at their versions.
         let clears = behind.is_none().then(|| delta.clears().to_vec());
         let sent = |entry: &DeltaEntry| {
             behind.and_then(<[u8]>::split_first_chunk::<8>).is_some_and(|(version, key)| {
                 let version = u64::from_le_bytes(*version);
-                // In key order, of a key the highest version first.
+                // Entries are ordered by key, and within a key by descending version.
                 (&entry.key[..], std::cmp::Reverse(entry.version)) <= (key, std::cmp::Reverse(version))
             })
         };
@@ -202,7 +206,7 @@ impl Source {
         Ok(DeltaOut { delta, next, doubtful, clears })
     }
 
-    /// Removes the files that it made. Blocks.
+    /// Removes the files that the source created. Blocks.
     pub(crate) fn end(&self) -> kvorum_catalog::Result<()> {
         match &self.state {
             State::Files(files) => files.remove(),
@@ -210,7 +214,7 @@ impl Source {
         }
     }
 
-    /// Whether it made something on disk.
+    /// Returns whether the source has created files on disk.
     pub(crate) fn has_files(&self) -> bool {
         matches!(self.state, State::Files(_))
     }

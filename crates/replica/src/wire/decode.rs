@@ -1,4 +1,4 @@
-//! From bytes to messages.
+//! Decoding of messages.
 
 use super::kind;
 use crate::bytes_in::{Expected, Reader};
@@ -10,7 +10,7 @@ use kvorum_sync::{
 
 type Read<T> = Result<T, Expected>;
 
-/// Bytes of an item at least.
+/// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: usize = 19;
 
 pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {

@@ -1,4 +1,4 @@
-//! From messages to bytes.
+//! Encoding of messages.
 
 use super::kind;
 use crate::bytes_in::{put_counted, put_u64, put_varint};
@@ -105,7 +105,7 @@ fn rare(out: &mut Vec<u8>, message: &Message) {
             begin(out, kind::PONG, *epoch);
             put_varint(out, *round);
         }
-        // The frequent ones have been written.
+        // The frequent messages are encoded by `message`.
         _ => {}
     }
 }
@@ -254,7 +254,8 @@ fn put_fetch(out: &mut Vec<u8>, fetch: &Fetch) {
     put_counted(out, &fetch.cursor);
 }
 
-/// Encoded as an empty piece whose number no receiver expects, which earlier releases ignore.
+/// Encodes `Preparing` as an empty piece with a number that no receiver expects, so that earlier releases
+/// ignore it.
 fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
     let (epoch, number, way) = (Epoch::ZERO, super::PREPARING, kvorum_sync::TransferKind::Items);
     put_piece(out, &Piece { transfer, epoch, number, way, items: Vec::new(), cursor: [].into(), end: None });

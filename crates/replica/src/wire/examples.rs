@@ -1,4 +1,4 @@
-//! Messages of every kind, drawn by chance: for tests, and as bytes to begin fuzzing with.
+//! Random messages of every kind, for tests and as a seed corpus for fuzzing.
 
 use super::{ShardMessage, encode, kind};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use kvorum_sync::{
 /// The shard that the messages are for.
 const SHARD: ShardId = ShardId { namespace: 0, index: 7 };
 
-/// Draws everything that a message consists of.
+/// A generator of random messages and their fields.
 pub(super) struct Draw(pub(super) fastrand::Rng);
 
 impl Draw {
@@ -194,7 +194,7 @@ pub(super) fn bytes_of(message: &ShardMessage) -> Bytes {
     out.into()
 }
 
-/// What the reader is tried with: one message of each kind.
+/// Returns the seed corpus for the decoder: one message of each kind.
 pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut draw = Draw(fastrand::Rng::with_seed(14));
     let one = |kind| {

@@ -1,12 +1,12 @@
-//! Messages between members of a shard, as bytes.
+//! The wire format of the messages between the replicas of a shard.
 //!
 //! ```text
 //! frame   = length u32 · message │ length u32 · message │ …
 //! message = namespace u16 · place u16 · kind u8 · the message's fields · what travels beside it (to the end)
 //! ```
 //!
-//! Numbers are little endian; counts are varints. A reader trusts nothing: it allocates no list
-//! that the bytes can't hold.
+//! Numbers are little endian, and counts are varints. The decoder does not trust its input: it never
+//! allocates a list that is longer than the remaining bytes can hold.
 
 mod decode;
 mod encode;
@@ -20,28 +20,28 @@ use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_sync::Message;
 
-/// The number of a piece that stands for [`Message::Preparing`].
+/// The piece number that encodes [`Message::Preparing`].
 const PREPARING: u64 = u64::MAX;
 
-/// Bytes of the length before each message of a frame.
+/// The size of the length prefix of each message in a frame.
 const LENGTH_BYTES: usize = 4;
 
-/// A message with what travels beside it: the writes of a [`Message::Write`], the data of a [`Message::Piece`].
+/// A message with its payload: the writes of a [`Message::Write`], or the data of a [`Message::Piece`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardMessage {
-    /// What it says.
+    /// The protocol message.
     pub message: Message,
-    /// Empty for all others.
+    /// The payload, which is empty for all other kinds of message.
     pub payload: Bytes,
 }
 
 impl ShardMessage {
-    /// A message that nothing travels beside.
+    /// Wraps a message that has no payload.
     pub fn of(message: Message) -> ShardMessage {
         ShardMessage { message, payload: Bytes::new() }
     }
 
-    /// Its size in bytes, about.
+    /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         self.payload.len() + 64
     }
@@ -74,10 +74,10 @@ mod kind {
     pub(super) const QUARANTINE: u8 = 23;
 }
 
-/// Bytes of a message before its payload, of nearly all.
+/// A size that covers a message without its payload in nearly all cases.
 const FIELDS_BYTES: usize = 128;
 
-/// Adds a message for a shard's member.
+/// Appends the encoding of a message for a replica of `shard` to `out`.
 pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
     out.reserve(FIELDS_BYTES + message.payload.len());
     out.extend_from_slice(&shard.namespace.to_le_bytes());
@@ -86,19 +86,20 @@ pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
     out.extend_from_slice(&message.payload);
 }
 
-/// Adds a message to the body of a frame: behind its length.
+/// Appends a length-prefixed message to the body of a frame.
 pub fn push(shard: ShardId, message: &ShardMessage, frame: &mut Vec<u8>) {
     let start = frame.len();
     frame.extend_from_slice(&[0; LENGTH_BYTES]);
     encode(shard, message, frame);
-    // Frames are far below what the number can say.
+    // The conversion does not fail, because frames are far smaller than 4 GiB.
     let length = u32::try_from(frame.len() - start - LENGTH_BYTES).unwrap_or(u32::MAX);
     if let Some(index) = frame.get_mut(start..start + LENGTH_BYTES) {
         index.copy_from_slice(&length.to_le_bytes());
     }
 }
 
-/// The messages in the body of a frame, in order. The last one is an error if the body does not end with it.
+/// Returns the encoded messages in the body of a frame, in order. The last element is an error if the body
+/// ends in the middle of a message.
 pub fn messages(frame: &Bytes) -> impl Iterator<Item = Result<Bytes, Expected>> {
     let mut reader = Reader::new(frame);
     let mut failed = false;
@@ -113,10 +114,10 @@ pub fn messages(frame: &Bytes) -> impl Iterator<Item = Result<Bytes, Expected>> 
     })
 }
 
-/// Reads a message and the shard that it is for.
+/// Decodes a message and the shard that it is for.
 ///
 /// # Errors
-/// What was expected and not found.
+/// Returns a description of what was expected but not found.
 pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     let mut reader = Reader::new(body);
     let shard = ShardId { namespace: reader.u16("a namespace")?, index: reader.u16("a place")? };
