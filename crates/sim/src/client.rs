@@ -1,4 +1,5 @@
-//! Clients: each does its deeds one after the other, finds the leader by trying, and writes down what it was told.
+//! Simulated clients. Each performs its operations in sequence, finds the leader by trial and error, and
+//! records the results in the history.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,42 +12,43 @@ use crate::plan::{Deed, Deeds, KEYS, Mode, Plan, Profile};
 use crate::trace::Trace;
 use crate::tree::{Key, REQUESTS, Value, WriteSet};
 
-/// How long a client waits for an answer before it gives up on an attempt.
+/// How long a client waits for a reply before it abandons an attempt.
 const TIMEOUT_MICROS: u64 = 1_000_000;
-/// How long it tries.
+/// How long a client keeps retrying one operation.
 const DEADLINE_MICROS: u64 = 6_000_000;
 
 /// How long a client waits for an element of the list.
 const WAIT_MICROS: u64 = 1_000_000;
 
-/// A client's request, as it travels.
+/// A client's request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Request {
     pub(crate) client: u32,
     pub(crate) attempt: u64,
     pub(crate) key: Key,
     pub(crate) asks: Asks,
-    /// The key of the request's record, if it carries an id.
+    /// The key of the request's idempotency record, if the request has an id.
     pub(crate) id: Option<Key>,
-    /// The word of the follower that it came to first, if it is a read that was passed on to the leader.
+    /// For a read that a follower forwarded to the leader, that follower's confirmation.
     pub(crate) confirmation: Option<Confirmation>,
-    /// What the evaluation saw: the answer, once it may go out.
+    /// The reply computed when the request was evaluated, held until it may be sent.
     pub(crate) answer: Option<Reply>,
 }
 
 impl Request {
-    /// Whether it is a read that a follower may pass on to the leader.
+    /// Returns whether this is a read that a follower may forward to the leader.
     pub(crate) fn may_be_passed_on(&self) -> bool {
         self.asks == Asks::Read(Mode::Leader) && self.confirmation.is_none()
     }
 
-    /// How long it travels when it is passed on, in microseconds: now and then so long that there is another leader.
+    /// Returns a random forwarding delay in microseconds, which is occasionally long enough for the leader to
+    /// change.
     pub(crate) fn delay(dice: &mut Dice) -> u64 {
         if dice.chance(0.2) { dice.range(1_000, 300_000) } else { dice.range(50, 1_000) }
     }
 }
 
-/// What it wants.
+/// The command in a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Asks {
     Read(Mode),
@@ -54,26 +56,26 @@ pub(crate) enum Asks {
         writes: WriteSet,
         expected: Option<u64>,
     },
-    /// An element at the end of the list.
+    /// Appends an element to the list.
     Push(u64),
-    /// The first element of the list.
+    /// Removes the first element of the list.
     Pop,
 }
 
-/// The answer, as it travels back.
+/// A node's reply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Reply {
     Saw {
         value: Value,
         version: u64,
     },
-    /// The answer of a stale read, with its age (microseconds).
+    /// The result of a stale read, with its age in microseconds.
     Stale {
         value: Value,
         version: u64,
         age: u64,
     },
-    /// The answer of a labelled read while a write is in flight.
+    /// The result of a labelled read while a write is in flight.
     Labelled,
     Done {
         version: u64,
@@ -81,19 +83,19 @@ pub(crate) enum Reply {
     Conflict {
         version: u64,
     },
-    /// Surely not executed; the leader, if known.
+    /// The request was definitely not executed. Contains the leader, if known.
     Refused {
         leader: Option<StoreId>,
     },
     Unknown,
 }
 
-/// The version that clients see: a key that is absent has version 0.
+/// Returns the version that clients see, which is 0 for an absent key.
 pub(crate) fn shown(version: u64, value: Value) -> u64 {
     if value.is_some() { version } else { 0 }
 }
 
-/// The writes together with the record of the request's id.
+/// Returns `writes` with the idempotency record for `id` added.
 pub(crate) fn with_record(writes: &WriteSet, id: Option<Key>) -> WriteSet {
     let mut all = writes.clone();
     if let Some(id) = id {
@@ -105,31 +107,32 @@ pub(crate) fn with_record(writes: &WriteSet, id: Option<Key>) -> WriteSet {
     all
 }
 
-/// Something that a client wants to happen later.
+/// An event that a client schedules.
 #[derive(Clone, Debug)]
 pub(crate) enum Later {
-    /// It looks whether its next deed is due.
+    /// The client checks whether its next operation is due.
     Turn { client: u32 },
-    /// It tries again.
+    /// The client retries its current operation.
     Retry { client: u32 },
-    /// It has waited long enough.
+    /// An attempt times out.
     Timeout { client: u32, attempt: u64 },
     /// A request arrives at a node.
     Asks { node: usize, request: Request },
 }
 
-/// What clients see of the world, and where what they do goes.
+/// The clients' view of the simulation, which also collects the events that they schedule.
 pub(crate) struct Scene<'w> {
     pub(crate) now: u64,
     pub(crate) dice: &'w mut Dice,
     pub(crate) trace: &'w mut Trace,
     /// The store of each node.
     pub(crate) stores: Vec<StoreId>,
-    /// What is to happen, and when.
+    /// The scheduled events, each with its time.
     pub(crate) later: Vec<(u64, Later)>,
-    /// Whether an item at or above this one may have left the key absent, with nothing to tell it from one that was never written.
+    /// Returns whether an item at or above the given op id may have deleted the key, leaving it
+    /// indistinguishable from a key that was never written.
     pub(crate) may_be_absent: &'w dyn Fn(Key, OpId) -> bool,
-    /// A promise that was broken.
+    /// The first violated guarantee, if any.
     pub(crate) failure: Option<String>,
 }
 
@@ -147,7 +150,7 @@ struct Doing {
     attempt: u64,
     asks: Asks,
     id: Option<Key>,
-    /// An attempt's outcome is unknown: it may have happened.
+    /// Whether the outcome of an earlier attempt is unknown, so that the operation may have taken effect.
     doubtful: bool,
 }
 
@@ -159,9 +162,9 @@ struct Client {
     doing: Option<Doing>,
     attempts: u64,
     operations: u32,
-    /// The node that the client takes for the leader.
+    /// The store that the client believes to be the leader.
     leader: Option<StoreId>,
-    /// The version last seen of each key.
+    /// The last version that the client saw of each key.
     versions: BTreeMap<Key, u64>,
 }
 
@@ -171,7 +174,7 @@ impl Client {
         Self { id, todo, doing: None, attempts: 0, operations: 0, leader: None, versions: BTreeMap::new() }
     }
 
-    /// What a deed asks of a node.
+    /// Returns the command for a planned operation.
     fn asks(&self, deeds: Deeds, values: &mut u64) -> Asks {
         let mut fresh = || {
             *values += 1;
@@ -198,17 +201,17 @@ impl Client {
     }
 }
 
-/// All clients, and what they were told.
+/// All clients, and the history of their operations.
 #[derive(Clone, Debug)]
 pub(crate) struct Clients {
     clients: Vec<Client>,
     values: u64,
     pub(crate) history: Vec<Operation>,
-    /// What they did with the list.
+    /// The history of the operations on the list.
     pub(crate) list: Vec<Step>,
-    /// Whether requests carry their ids: without them, a retry may do something twice.
+    /// Whether requests carry their ids. Without them, a retried request may be executed twice.
     sends_ids: bool,
-    /// Outcomes that clients were told are unknown.
+    /// The number of attempts whose outcome was unknown.
     pub(crate) unknowns: u64,
 }
 
@@ -219,13 +222,13 @@ impl Clients {
         Self { clients, values: 0, history: Vec::new(), list: Vec::new(), sends_ids, unknowns: 0 }
     }
 
-    /// One that has not done all of its deeds.
+    /// Returns a client that has not finished all its operations, if there is one.
     pub(crate) fn busy(&self) -> Option<u32> {
         let is_done = |client: &Client| client.todo.is_empty() && client.doing.is_none();
         self.clients.iter().find(|client| !is_done(client)).map(|client| client.id)
     }
 
-    /// What a client wanted to happen is due. Requests are the nodes' to take.
+    /// Handles a scheduled client event. Arriving requests are handled by the nodes instead.
     pub(crate) fn go_on(&mut self, later: &Later, scene: &mut Scene<'_>) {
         match *later {
             Later::Turn { client } => self.turn(client, scene),
@@ -235,7 +238,7 @@ impl Clients {
         }
     }
 
-    /// A client looks whether its next deed is due.
+    /// Starts the client's next operation if it is due.
     fn turn(&mut self, client: u32, scene: &mut Scene<'_>) {
         let me = &mut self.clients[client as usize];
         if me.doing.is_some() {
@@ -257,7 +260,7 @@ impl Clients {
         self.attempt(client, scene);
     }
 
-    /// Sends the operation to the node that seems right.
+    /// Sends the current operation to the presumed leader or to a random node.
     fn attempt(&mut self, client: u32, scene: &mut Scene<'_>) {
         let me = &mut self.clients[client as usize];
         let guess = me.leader.and_then(|leader| scene.stores.iter().position(|store| *store == leader));
@@ -277,7 +280,7 @@ impl Clients {
         scene.after(TIMEOUT_MICROS, Later::Timeout { client, attempt });
     }
 
-    /// A reply comes back (or the client has waited long enough).
+    /// Handles a reply, or a timeout, which is passed as `Reply::Unknown`.
     pub(crate) fn answers(&mut self, client: u32, attempt: u64, reply: Reply, scene: &mut Scene<'_>) {
         let me = &mut self.clients[client as usize];
         let Some(doing) = me.doing.as_mut().filter(|doing| doing.attempt == attempt) else { return };
@@ -309,7 +312,7 @@ impl Clients {
                     self.finish(client, Told::Unknown, scene);
                 }
             }
-            // It waits for an element, and asks again under the same id.
+            // A blocking pop: retry under the same id until there is an element.
             Reply::Saw { value: None, .. }
                 if doing.asks == Asks::Pop && doing.id.is_some() && scene.now < doing.call + WAIT_MICROS =>
             {
@@ -328,7 +331,8 @@ impl Clients {
 
     fn retry(&mut self, client: u32, scene: &mut Scene<'_>) {
         if let Some(doing) = &mut self.clients[client as usize].doing {
-            // A follower's read that can't be answered where it went is the leader's to answer; answers to earlier attempts are too late.
+            // Retry a refused follower read at the leader. Resetting `attempt` makes the client ignore late
+            // replies to earlier attempts.
             if let Asks::Read(mode @ (Mode::Follower | Mode::Labelled)) = &mut doing.asks {
                 *mode = Mode::Leader;
             }
@@ -338,20 +342,21 @@ impl Clients {
         scene.after(delay, Later::Retry { client });
     }
 
-    /// It is time to try again.
+    /// Starts the next attempt after the retry delay.
     fn again(&mut self, client: u32, scene: &mut Scene<'_>) {
         if self.clients[client as usize].doing.as_ref().is_some_and(|doing| doing.attempt == 0) {
             self.attempt(client, scene);
         }
     }
 
-    /// No attempt can have happened, or it is not known.
+    /// Abandons the current operation. It is recorded as unknown if an attempt may have taken effect, and is
+    /// otherwise omitted from the history.
     fn give_up(&mut self, client: u32, scene: &mut Scene<'_>) {
         let doubtful = self.clients[client as usize].doing.as_ref().is_some_and(|doing| doing.doubtful);
         if doubtful { self.finish(client, Told::Unknown, scene) } else { self.next_deed(client, scene) }
     }
 
-    /// Writes the operation into the history, for every key that it touched.
+    /// Records the operation in the history, once for every key that it touched.
     fn finish(&mut self, client: u32, told: Told, scene: &mut Scene<'_>) {
         let end = scene.now;
         let me = &mut self.clients[client as usize];
@@ -365,7 +370,8 @@ impl Clients {
             }
             Asks::Pop => {
                 let taken = match told {
-                    // An attempt without an answer may still be on its way, and pop an element that comes later.
+                    // An unanswered attempt may still be in flight, and may pop an element that is pushed
+                    // later.
                     Told::Saw { value: None, .. } if doing.doubtful => Taken::MaybePopped,
                     Told::Saw { value, .. } => Taken::Popped(value),
                     _ => Taken::MaybePopped,
@@ -402,16 +408,16 @@ impl Clients {
         scene.after(1, Later::Turn { client });
     }
 
-    /// A stale read of some age shows everything that was acknowledged before that.
+    /// Checks that a stale read reflects every write that was acknowledged more than its age ago.
     fn check_age(&self, key: Key, (version, value): (u64, Value), age: u64, scene: &mut Scene<'_>) {
-        // Clocks run a little apart, and the answer has travelled.
+        // Allow for clock drift and for the reply's travel time.
         let before = scene.now.saturating_sub(age + age / 10 + 2_000);
         let earlier = self.history.iter().filter(|operation| operation.key == key && operation.end < before);
         let last = earlier.filter_map(|operation| match (operation.asked, operation.told) {
             (Asked::Write { .. }, Told::Done { version }) => Some(version),
             _ => None,
         });
-        // Absence may come from a tombstone that was collected since.
+        // The key may be absent because of a tombstone that has since been purged.
         let absent_since =
             |since: u64| value.is_none() && (scene.may_be_absent)(key, OpId::from_version(since));
         let missed = last.max().filter(|last| *last > version && !absent_since(*last));

@@ -1,40 +1,41 @@
-//! The control plane, as far as a shard sees it: it names managers with fresh epochs, and changes members one at a time.
+//! A stub of the control plane as one shard sees it. It nominates managers with new epochs, and changes the
+//! members one at a time.
 
 use kvorum_sync::{Epoch, Members, Membership, Register, StoreId};
 
 use crate::dice::Dice;
 
-/// What a node tells the control plane.
+/// A node's report to the control plane.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Report {
-    /// The leader can't be reached, or a fresh epoch is needed.
+    /// The leader is unreachable, or a new epoch is needed.
     Wants { above: u32 },
-    /// A manager leads.
+    /// A manager has become the leader.
     Leads { epoch: u32, store: u64, boot: u64 },
 }
 
-/// The stub.
+/// The state of the control-plane stub.
 #[derive(Debug)]
 pub(crate) struct Control {
     pub(crate) register: Register,
-    /// Where the member list should get to.
+    /// The desired member list.
     pub(crate) target: Vec<StoreId>,
     pub(crate) leader: Option<(Epoch, StoreId)>,
-    /// In which run it leads: the failure detector notices a restart.
+    /// The leader's boot number, by which the failure detector notices a restart.
     pub(crate) leader_boot: u64,
     pub(crate) nominated_at: u64,
     pub(crate) wanted: Option<Epoch>,
-    /// Since when the leader has been seen dead.
+    /// The time since which the leader has been seen as down.
     pub(crate) missing_since: Option<u64>,
     /// The learner that is being caught up.
     pub(crate) learner: Option<StoreId>,
 }
 
-/// The least time between two nominations, in microseconds.
+/// The minimum time between two nominations, in microseconds.
 const REST_MICROS: u64 = 250_000;
-/// How long a manager may take to lead before another is named.
+/// How long a manager may take to become leader before another one is nominated.
 const TIMEOUT_MICROS: u64 = 2_500_000;
-/// How long a leader may be gone.
+/// How long a leader may be down before it is replaced.
 const ABSENCE_MICROS: u64 = 300_000;
 
 impl Control {
@@ -71,7 +72,7 @@ impl Control {
         }
     }
 
-    /// Whether it is time to name a manager.
+    /// Returns whether a new manager should be nominated now.
     pub(crate) fn is_due(&mut self, now: u64, alive: &[(StoreId, u64)]) -> bool {
         let gone = self.leader.is_none_or(|(_, store)| !alive.contains(&(store, self.leader_boot)));
         self.missing_since = if gone { self.missing_since.or(Some(now)) } else { None };
@@ -82,7 +83,7 @@ impl Control {
         rested && (self.wanted.is_some() || slow || (absent && !pending))
     }
 
-    /// The next list of members on the way to the target, if a step is to be made.
+    /// Returns the next member list on the way to the target, or `None` if the target has been reached.
     pub(crate) fn next_step(&self) -> Option<Vec<StoreId>> {
         let current = self.register.current().as_slice().to_vec();
         if let Some(add) = self.target.iter().find(|store| !current.contains(store)) {
@@ -92,7 +93,7 @@ impl Control {
         Some(current.iter().copied().filter(|store| store != remove).collect())
     }
 
-    /// Names a manager among those alive, for these members.
+    /// Nominates one of the `alive` stores as the manager of a new epoch with the member list `new`.
     pub(crate) fn nominate(
         &mut self,
         now: u64,
@@ -106,7 +107,7 @@ impl Control {
         if able.is_empty() {
             return None;
         }
-        // To change members, the leader is the one to name: it has the newest log.
+        // For a membership change, nominate the current leader, because it has the newest log.
         let changes = new != current.as_slice();
         let leader = self.leader.map(|(_, store)| store).filter(|store| able.contains(store));
         let manager = match leader {

@@ -1,41 +1,42 @@
-//! The only source of chance: a generator whose stream for a seed is the same on every platform.
+//! The simulation's only source of randomness. A seed produces the same stream on every platform.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// Seeded dice.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub struct Dice(ChaCha8Rng);
 
 impl Dice {
-    /// Dice of a seed.
+    /// Creates a generator from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    /// Dice of their own for a part of the run, so that drawing more in one part does not change another.
+    /// Returns an independent generator for one part of the run, so that drawing more numbers in one part
+    /// does not affect another.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.0.random())
     }
 
-    /// A number from `low` up to and without `high`; `low` if there is none.
+    /// Returns a number in `low..high`, or `low` if that range is empty.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         if high <= low { low } else { self.0.random_range(low..high) }
     }
 
-    /// An index below `count`, which is not 0.
+    /// Returns an index below `count`, which must not be 0.
     pub fn index(&mut self, count: usize) -> usize {
         self.0.random_range(0..count)
     }
 
-    /// Whether something of this probability happens.
+    /// Returns true with the given probability.
     pub fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.0.random_bool(probability.min(1.0))
     }
 
-    /// Any number.
+    /// Returns a uniformly distributed number.
     pub fn any(&mut self) -> u64 {
         self.0.random()
     }

@@ -1,4 +1,5 @@
-//! A member's disk: what is durable, what the process sees, and the records in between.
+//! A member's simulated disk: the durable state, the state that the process sees, and the queued writes in
+//! between.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,13 +7,14 @@ use kvorum_sync::{Durable, OpId, Record, RecordId, TransferId};
 
 use crate::tree::{Tree, WriteSet};
 
-/// Something to store.
+/// A write to the disk.
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
-    /// A record of the core with the values that belong to it.
+    /// A record of the core, with its values.
     Record { id: RecordId, record: Record, values: BTreeMap<OpId, WriteSet> },
-    /// Final data of a transfer (none if the piece was staged, and only its arrival is told). With `instead_upto` it takes the place of
-    /// everything up to there: shipped files are swapped in as a whole, since what is absent from them is gone.
+    /// Committed data from a transfer. `entries` is empty if the piece was staged and only its arrival must
+    /// be reported. If `instead_upto` is set, the data replaces everything up to that op id: transferred
+    /// files are swapped in as a whole, because anything absent from them has been deleted.
     Data { transfer: TransferId, number: u64, entries: BTreeMap<OpId, WriteSet>, instead_upto: Option<OpId> },
 }
 
@@ -21,9 +23,9 @@ pub(crate) enum Work {
 pub(crate) struct Image {
     pub(crate) durable: Durable,
     pub(crate) tree: Tree,
-    /// History below is gone.
+    /// The op id below which history has been purged.
     pub(crate) floor: OpId,
-    /// The highest tombstone dropped, as far as is known here.
+    /// The highest purged tombstone that this member knows of.
     pub(crate) gc_floor: OpId,
 }
 
@@ -49,14 +51,16 @@ impl Image {
                 for (op, writes) in entries {
                     self.tree.put(*op, writes);
                 }
-                // The source may have collected tombstones up to here: a delta from below, served by this member, would lack them.
+                // The source may have purged tombstones up to this op id, so a delta that this member served
+                // from a lower one would lack them.
                 self.floor = self.floor.max(*upto);
                 self.gc_floor = self.gc_floor.max(*upto);
             }
         }
     }
 
-    /// Like a store, it refuses what is at or below the floor: that is there already.
+    /// Stores `values`. Like the real store, it ignores those at or below the floor, which the tree already
+    /// reflects.
     fn put(&mut self, values: &BTreeMap<OpId, WriteSet>) {
         for (op, writes) in values.iter().filter(|(op, _)| **op > self.floor) {
             self.tree.put(*op, writes);
@@ -67,25 +71,25 @@ impl Image {
         if floor > self.floor {
             self.floor = floor;
         }
-        // A floor that shipped files raised may be above the applied index: what is below it is
-        // settled all the same.
+        // Transferred files may have raised the floor above the applied index. Everything below the floor is
+        // committed even then.
         self.gc_floor = self.gc_floor.max(self.tree.collect(self.floor));
     }
 }
 
-/// The disk.
+/// A simulated disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
-    /// What a power cut leaves.
+    /// The state that survives a power failure.
     pub(crate) image: Image,
-    /// What the process sees.
+    /// The state that the process sees.
     pub(crate) live: Image,
     queue: VecDeque<Work>,
-    /// How many works the running fsync covers; 0: none runs.
+    /// The number of queued writes that the running fsync covers, or 0 if none is running.
     pub(crate) syncing: usize,
-    /// How many of the queued works were told as stored though only written.
+    /// The number of queued writes that were reported as stored without being synced.
     written: usize,
-    /// The log lost what was reported as stored: the node says so when it comes up.
+    /// Whether the log lost writes that were reported as stored. The node reports this when it starts.
     pub(crate) cut: bool,
 }
 
@@ -95,7 +99,8 @@ impl Disk {
         self.queue.push_back(work);
     }
 
-    /// Begins an fsync of all that is queued, unless one runs or there is nothing to do.
+    /// Starts an fsync of all queued writes, unless one is running or the queue is empty. Returns whether it
+    /// started one.
     pub(crate) fn begin_sync(&mut self) -> bool {
         let begins = self.syncing == 0 && !self.queue.is_empty();
         if begins {
@@ -104,7 +109,7 @@ impl Disk {
         begins
     }
 
-    /// The running fsync is done: its works are durable.
+    /// Completes the running fsync, and returns the writes that it made durable.
     pub(crate) fn end_sync(&mut self) -> Vec<Work> {
         let done: Vec<Work> = self.queue.drain(..self.syncing).collect();
         self.reach(&done);
@@ -113,7 +118,8 @@ impl Disk {
         done
     }
 
-    /// With `written` durability: the last queued record, if nothing that has to be synced is among the queue. It counts as stored.
+    /// For `written` durability: marks the queued records as stored and returns the last one, unless the
+    /// queue contains a write that must be synced.
     pub(crate) fn write(&mut self) -> Option<RecordId> {
         let weak =
             |work: &Work| matches!(work, Work::Record { record: Record::Item(_) | Record::Applied(_), .. });
@@ -130,17 +136,17 @@ impl Disk {
     fn reach(&mut self, works: &[Work]) {
         for work in works {
             self.image.apply(work);
-            // What the log lost is told at each start until the member is known to begin anew.
+            // The loss is reported at every start until the rebuild record is durable.
             self.cut &= !matches!(work, Work::Record { record: Record::Rebuild, .. });
         }
     }
 
-    /// Records that a power cut may take or leave: any suffix of them goes.
+    /// Returns the number of queued writes. A power failure may lose any suffix of them.
     pub(crate) fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// The process died; of the queued works the first `kept` had reached the disk.
+    /// Simulates a crash in which only the first `kept` queued writes reached the disk.
     pub(crate) fn crash(&mut self, kept: usize) {
         self.cut |= kept < self.written;
         self.written = 0;
@@ -150,9 +156,9 @@ impl Disk {
         self.live = self.image.clone();
     }
 
-    /// Drops history that is not needed any more; both what is visible and what is durable.
+    /// Purges history below `floor` from both the live and the durable state.
     pub(crate) fn collect(&mut self, floor: OpId) {
-        // What is written and not synced is stored in its order, before a floor passes it.
+        // Limit the durable floor, so that unsynced writes are stored in order before the floor passes them.
         self.image.collect(floor.min(self.image.durable.applied.op));
         self.live.collect(floor);
     }

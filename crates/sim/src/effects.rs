@@ -1,4 +1,4 @@
-//! Carrying out what the core wants: the driver of one simulated process.
+//! The driver of a simulated process, which executes the effects of the core.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::tree::WriteSet;
 use crate::world::{Event, World};
 
 impl World {
-    /// Gives the core of a node one input and carries out its effects.
+    /// Passes one input to a node's core and executes the resulting effects.
     pub(crate) fn step(&mut self, node: usize, input: Input, payload: &Payload) {
         let moment = self.nodes[node].clock(self.now);
         self.trace.note(self.now, &(node, &input));
@@ -106,13 +106,13 @@ impl World {
         }
     }
 
-    /// Only a replica with wrong data is quarantined; as long as most are right, the digests show
-    /// which one that is.
+    /// Checks an alarm. Only a replica with corrupt data may be quarantined, and as long as a majority is
+    /// correct, the digests must identify it.
     fn alarm(&mut self, alarm: Alarm) {
         match alarm {
             Alarm::Quarantined(store, op) => {
                 let right = self.nodes.iter().filter(|node| node.store == store).all(|node| {
-                    // The second alarm comes when it has begun anew already.
+                    // The second alarm arrives when the replica is already rebuilding.
                     let replica_state = node.process.as_ref().map(|process| process.replica.replica_state());
                     !node.bad && replica_state == Some(ReplicaState::Complete)
                 });
@@ -128,7 +128,7 @@ impl World {
     }
 
     pub(crate) fn report(&mut self, report: Report) {
-        // The control plane hears late, and in a storm sometimes not at all.
+        // Reports reach the control plane with a delay, and may be lost while faults are active.
         let lost = self.now < self.plan.heal_at && self.dice.chance(0.05);
         if !lost {
             let delay = self.dice.range(500, 15_000);
@@ -203,7 +203,7 @@ impl World {
         self.after(micros, Event::Synced { node, boot });
     }
 
-    /// What was written counts as stored, in a weaker durability class.
+    /// Reports the records up to `upto` as stored once they are written, as in a weaker durability class.
     pub(crate) fn written(&mut self, node: usize, boot: u64, upto: RecordId) {
         if self.nodes[node].boot != boot || self.is_paused(node, || Event::Written { node, boot, upto }) {
             return;
@@ -212,7 +212,7 @@ impl World {
         self.step(node, Input::Persisted { upto }, &Payload::None);
     }
 
-    /// Sends what waited for these records.
+    /// Sends the messages that were waiting for the records up to `upto`.
     fn stored(&mut self, node: usize, upto: RecordId) {
         let held = match &mut self.nodes[node].process {
             Some(process) => {
@@ -228,7 +228,7 @@ impl World {
         }
     }
 
-    /// The running fsync is done: what waited for it goes out, and the core hears of it.
+    /// Completes the running fsync: sends the messages that were waiting for it, and notifies the core.
     pub(crate) fn persisted(&mut self, node: usize) {
         let done = self.nodes[node].disk.end_sync();
         let mut upto = None;
@@ -253,7 +253,8 @@ impl World {
         let bad = self.nodes[node].bad;
         if let Some(process) = &mut self.nodes[node].process {
             process.visible = process.visible.max(applied.op);
-            // What is wrong on the disk is still right in memory, and others get it from there.
+            // A node with corrupt data on disk keeps the correct values in memory, so that other members
+            // receive those.
             if !bad {
                 process.recent = process.recent.split_off(&applied.op);
             }
@@ -292,7 +293,8 @@ impl World {
         self.after(delay, Event::Answers { client: request.client, attempt: request.attempt, reply });
     }
 
-    /// A read that comes to a follower goes on to the leader, with the follower's word for it.
+    /// Forwards a read from a follower to the leader, with the follower's confirmation. Returns whether it
+    /// was forwarded.
     fn passes_on(&mut self, node: usize, request: &Request) -> bool {
         let replica = self.nodes[node].process.as_ref().map(|process| &process.replica);
         let Some(replica) = replica.filter(|_| request.may_be_passed_on()) else { return false };
@@ -308,7 +310,7 @@ impl World {
         true
     }
 
-    /// A client's request arrives.
+    /// Handles a client's request.
     pub(crate) fn asks(&mut self, node: usize, request: Request) {
         if self.nodes[node].process.is_none() {
             self.answer(&request, Reply::Refused { leader: None });
@@ -320,7 +322,7 @@ impl World {
         }
         let asked = request.clone();
         if self.nodes[node].bad && matches!(asked.asks, Asks::Read(_)) {
-            // What such a machine sends binds no replica.
+            // The protocol guarantees nothing about reads from a node with corrupt data, so refuse them.
             self.answer(&asked, Reply::Refused { leader: None });
             return;
         }
@@ -338,7 +340,8 @@ impl World {
         }
     }
 
-    /// A leader's own copy changes on its way to the disk; the digest is of what is stored.
+    /// Corrupts the leader's copy of a proposal on its way to the disk. The digest is computed from the
+    /// corrupted values.
     fn flip_proposal(&mut self, node: usize, input: &mut Input, payload: &Payload) {
         let next = self.nodes[node].process.as_ref().and_then(|process| process.replica.next_op());
         if let (Input::Propose(proposal), Payload::Values(writes), Some(op)) = (input, payload, next)
@@ -350,7 +353,7 @@ impl World {
         }
     }
 
-    /// The core says what becomes of a read or a proposal.
+    /// Replies to the client of a read or proposal for which the core has produced a result.
     fn reply_of(&mut self, node: usize, effect: Effect) {
         let token = match &effect {
             Effect::Refused { token, .. }

@@ -1,4 +1,4 @@
-//! What goes wrong, and how it ends; and what the control plane does about it.
+//! Fault injection and recovery in the simulation of the core, and the control plane's reaction.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::node::{Node, Payload, Process};
 use crate::plan::{Fault, Profile};
 use crate::world::{CONTROL_MICROS, Event, World};
 
-/// Whether a node runs and holds all that it ever acknowledged.
+/// Returns whether a node is running and intact, with everything that it ever acknowledged.
 fn is_sound(node: &Node) -> bool {
     let whole = |process: &Process| process.replica.replica_state() == ReplicaState::Complete;
     !node.bad && !node.flips && !node.disk.cut && node.process.as_ref().is_some_and(whole)
@@ -47,7 +47,7 @@ impl World {
             }
             Fault::Depose { restart } => self.depose(restart, until),
             Fault::Pivot { third, both } => self.pivot(third, both, until),
-            // One at a time: two that are wrong together may be a majority.
+            // Damage only one member at a time, because two damaged members may form a majority.
             Fault::Flip { node } if self.nodes.iter().all(is_sound) => self.nodes[node].flips = true,
             Fault::PowerLoss { node } if self.nodes.iter().all(is_sound) => self.power_loss(node, until),
             Fault::Flip { .. } | Fault::PowerLoss { .. } => {}
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// The node that leads, as far as everybody knows.
+    /// Returns the node that leads in the highest epoch.
     fn leader(&self) -> Option<usize> {
         let leads = |node: &usize| self.nodes[*node].leads();
         (0..self.nodes.len()).filter(|node| leads(node).is_some()).max_by_key(leads)
@@ -114,7 +114,8 @@ impl World {
 
     fn crash(&mut self, node: usize, until: u64) {
         let queued = self.nodes[node].disk.queued();
-        // What is written survives the process; power loss is another fault.
+        // With `written` durability, all written records survive a process crash. Power loss is a separate
+        // fault.
         let written = self.plan.profile == Profile::Written;
         let kept = if written { queued } else { self.dice.range(0, queued as u64 + 1) as usize };
         self.die(node, kept, until);
@@ -124,7 +125,7 @@ impl World {
         let Some(process) = self.nodes[node].process.take() else { return };
         self.nodes[node].disk.crash(kept);
         self.nodes[node].paused_until = 0;
-        // Connections break: clients of this node know nothing.
+        // The connections break, so the outcome is unknown to this node's clients.
         for request in process.requests.into_values() {
             self.answer(&request, Reply::Unknown);
         }
@@ -135,7 +136,8 @@ impl World {
     }
 
     fn wipe(&mut self, node: usize, until: u64) {
-        // One at a time, and only where the rest is whole: more would lose what no protocol can keep.
+        // Wipe only one disk at a time, and only if the rest of the group is intact. No protocol could
+        // survive more.
         let old = self.nodes[node].store;
         let settled = self.control.next_step().is_none() && self.control.register.current().contains(old);
         if !settled || self.nodes.len() < 3 {
@@ -166,7 +168,7 @@ impl World {
         }
     }
 
-    /// The control plane looks after the shard.
+    /// Runs one round of the control plane's decisions for the shard.
     pub(crate) fn control_turn(&mut self) {
         self.after(CONTROL_MICROS, Event::Control);
         let runs = self.alive();
@@ -221,7 +223,7 @@ impl World {
             format!("the control plane names {manager} manager of {epoch} with {:?}", membership.new)
         });
         let Some(node) = self.index_of(manager) else { return };
-        // One that is starting hears of it in its next run.
+        // A node that is down receives the nomination in its next run.
         let boot = self.nodes[node].boot + u64::from(self.nodes[node].process.is_none());
         let delay = self.dice.range(micros.start, micros.end);
         self.after(delay, Event::Input { node, boot, input: Input::Nominate { epoch, membership } });

@@ -1,32 +1,35 @@
-//! Is a history of pushes and pops that of one queue? As in [`linear`](crate::linear) the search looks for an order that respects real
-//! time, in which every pop takes the element that was pushed first. Elements are unique. At the end of a history a client has popped what
-//! was left, so an order also shows that each acknowledged element was popped once, or was still there.
+//! Checks that a history of pushes and pops is consistent with a single FIFO queue.
+//!
+//! As in [`linear`](crate::linear), the search looks for an order that respects real time, and in which every
+//! pop takes the oldest element. Elements are unique. A history ends with a client popping all remaining
+//! elements, so a valid order also shows that each acknowledged element was either popped exactly once or
+//! still in the queue.
 
 use std::collections::{BTreeSet, HashSet};
 
 use crate::linear::STATES_MAX;
 
-/// What a client did, as far as it knows.
+/// The result of a queue operation, as far as the client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Taken {
-    /// It pushed this element.
+    /// The client pushed this element.
     Pushed(u64),
-    /// It popped this element; `None`: there was none.
+    /// The client popped this element, or found the queue empty (`None`).
     Popped(Option<u64>),
-    /// It may have pushed this element.
+    /// The client may have pushed this element.
     MaybePushed(u64),
-    /// It may have popped an element.
+    /// The client may have popped an element.
     MaybePopped,
 }
 
-/// An operation, with the time of its call and of its end.
+/// An operation with its start and end times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// When it began.
+    /// The time of the call.
     pub call: u64,
-    /// When the client was answered; of no meaning for an unknown outcome.
+    /// The time at which the client received the reply. Meaningless if the outcome is unknown.
     pub end: u64,
-    /// What came of it.
+    /// The result of the operation.
     pub taken: Taken,
 }
 
@@ -35,7 +38,7 @@ impl Step {
         matches!(self.taken, Taken::Pushed(_) | Taken::Popped(_))
     }
 
-    /// The queue after it, or `None` if it can't have happened then.
+    /// Returns the queue after this operation, or `None` if the operation is impossible on `queue`.
     fn after(&self, queue: &[u64]) -> Option<Vec<u64>> {
         match (self.taken, queue) {
             (Taken::Pushed(element) | Taken::MaybePushed(element), _) => Some([queue, &[element]].concat()),
@@ -47,7 +50,7 @@ impl Step {
     }
 }
 
-/// Checks a history; the error says what is wrong.
+/// Checks a history. The error describes the violation.
 pub fn check(history: &[Step]) -> Result<(), String> {
     let popped: Vec<u64> = history
         .iter()
@@ -57,7 +60,7 @@ pub fn check(history: &[Step]) -> Result<(), String> {
     if let Some(element) = popped.iter().find(|element| !once.insert(**element)) {
         return Err(format!("element {element} was popped twice"));
     }
-    // What may have been pushed and no client has seen explains nothing.
+    // Drop the pushes with an unknown outcome whose element no client saw, because no result depends on them.
     let explains = |step: &&Step| match step.taken {
         Taken::MaybePushed(element) => once.contains(&element),
         _ => true,
@@ -80,12 +83,13 @@ pub fn check(history: &[Step]) -> Result<(), String> {
     }
 }
 
-/// The search, with what is known before it begins: without that it would try every order of pushes at the same time.
+/// The search, with ordering constraints computed in advance. Without them it would try every order of
+/// concurrent pushes.
 struct Search<'s> {
     steps: &'s [Step],
-    /// Elements that were popped by a client that knows it.
+    /// The elements that a client is known to have popped.
     seen: &'s BTreeSet<u64>,
-    /// Of each push the pushes that came before it, because their elements were popped before.
+    /// For each push, the pushes that must precede it because their elements were popped earlier.
     before: Vec<Vec<usize>>,
 }
 
@@ -108,16 +112,16 @@ impl<'s> Search<'s> {
         Search { steps, seen, before: pops.iter().map(before).collect() }
     }
 
-    /// Whether a step can come next, as far as that is known.
+    /// Returns whether the precomputed constraints allow step `at` to come next.
     fn may_follow(&self, at: usize, ordered: &[bool], queue: &[u64]) -> bool {
         match self.steps[at].taken {
-            // What another client has popped was not taken here.
+            // A pop with an unknown outcome cannot have taken an element that another pop returned.
             Taken::MaybePopped => queue.first().is_some_and(|first| !self.seen.contains(first)),
             _ => self.before[at].iter().all(|before| ordered[*before]),
         }
     }
 
-    /// Whether there is an order; `None` if the search grew too large.
+    /// Returns whether a valid order exists, or `None` if the search grew too large.
     fn run(&self) -> Option<bool> {
         let start = (vec![false; self.steps.len()], Vec::new());
         let (mut known, mut open) = (HashSet::from([start.clone()]), vec![start]);
@@ -125,7 +129,7 @@ impl<'s> Search<'s> {
             let left = || self.steps.iter().enumerate().filter(|(at, _)| !ordered[*at]);
             let ends = left().filter(|(_, step)| step.is_known()).map(|(_, step)| step.end);
             let Some(first_end) = ends.min() else { return Some(true) };
-            // The one that was called first is tried first.
+            // Try the earliest call first.
             let next: Vec<usize> =
                 left().filter(|(_, step)| step.call <= first_end).map(|(at, _)| at).collect();
             for at in next.into_iter().rev().filter(|at| self.may_follow(*at, &ordered, &queue)) {
@@ -166,7 +170,7 @@ mod tests {
         let pops = |first, second| [(4, 5, Popped(Some(first))), (6, 7, Popped(Some(second)))];
         history(&[&pushes[..], &pops(1, 2)].concat()).unwrap();
         refused(&[&pushes[..], &pops(2, 1)].concat(), "no order");
-        // Pushed at the same time: either order.
+        // Concurrent pushes may take effect in either order.
         let pushes = [(0, 3, Pushed(1)), (1, 3, Pushed(2))];
         history(&[&pushes[..], &pops(2, 1)].concat()).unwrap();
     }

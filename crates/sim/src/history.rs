@@ -1,14 +1,15 @@
-//! What clients did and were told: the material of the linearizability check.
+//! The history of the clients' operations and their results, which is the input of the linearizability check.
 
 /// The version of a write that no client has seen.
 pub const NO_VERSION: u64 = 0;
 
-/// What an operation asked of one key.
+/// The request of an operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Asked {
     /// Read the key.
     Read,
-    /// Write the value (`None` deletes), if the key's version is still `expected`; without one, in any case. Values are unique in a history.
+    /// Write `value` (`None` deletes the key). If `expected` is set, write only if the key still has that
+    /// version. Values are unique within a history.
     Write {
         /// The value.
         value: Option<u64>,
@@ -17,43 +18,43 @@ pub enum Asked {
     },
 }
 
-/// What the client was told.
+/// The result that the client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Told {
-    /// The read saw this value under this version (0: never written).
+    /// The read returned this value and version (0 if the key was never written).
     Saw {
-        /// The value, `None` for a key that is not there.
+        /// The value, or `None` if the key is absent.
         value: Option<u64>,
-        /// Its version.
+        /// The value's version.
         version: u64,
     },
-    /// The write was done under this version.
+    /// The write succeeded with this version.
     Done {
         /// The version.
         version: u64,
     },
-    /// The condition failed: the key had this version.
+    /// The condition failed because the key had this version.
     Conflict {
         /// The version.
         version: u64,
     },
-    /// Unknown: it may have happened, at any time after the call.
+    /// The outcome is unknown. The operation may have taken effect at any time after the call.
     Unknown,
 }
 
 /// One operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
-    /// Who.
+    /// The client that performed the operation.
     pub client: u32,
     /// The key.
     pub key: u32,
-    /// When it began, in microseconds of virtual time.
+    /// The time of the call, in microseconds of virtual time.
     pub call: u64,
-    /// When it ended; of no meaning for an unknown outcome.
+    /// The time of the reply. Meaningless if the outcome is unknown.
     pub end: u64,
-    /// What was asked.
+    /// The request.
     pub asked: Asked,
-    /// What was told.
+    /// The result.
     pub told: Told,
 }

@@ -1,4 +1,5 @@
-//! What the world has seen, whatever any member believes: the material of the invariants.
+//! A global record of what happened in the simulation, independent of any member's view, against which the
+//! invariants are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,22 +9,22 @@ use crate::node::Node;
 use crate::plan::KEYS;
 use crate::tree::{Key, Tree, Value, WriteSet};
 
-/// What became visible at an applied index: its digest, and every key's value.
+/// The state observed at an applied index: its digest and the value of every key.
 type Seen = (Digest, Vec<(u64, Value)>);
 
-/// The truth, as far as it showed.
+/// The facts observed so far in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// Each op id's values.
+    /// The values of each item.
     pub(crate) items: BTreeMap<OpId, WriteSet>,
-    /// For each key the committed ops that wrote it (for clears every key's).
+    /// The committed items that wrote each key. A clear counts for every key.
     pub(crate) committed: BTreeMap<Key, BTreeSet<OpId>>,
-    /// Who led each epoch, in which run.
+    /// The store that led each epoch, with its boot number.
     pub(crate) led: BTreeMap<Epoch, (StoreId, u64)>,
     pub(crate) seen: BTreeMap<OpId, Seen>,
-    /// How many items were committed, for the summary.
+    /// A count of the reported commits, for the summary.
     pub(crate) commits: u64,
-    /// The first thing that was wrong.
+    /// The first violation found.
     pub(crate) failure: Option<String>,
 }
 
@@ -34,7 +35,7 @@ impl Ledger {
         }
     }
 
-    /// An item has a name and values.
+    /// Records an item's values, and checks that its op id has not been used for other values.
     pub(crate) fn item(&mut self, op: OpId, writes: &WriteSet) {
         let known = self.items.entry(op).or_insert_with(|| writes.clone());
         if known != writes {
@@ -43,7 +44,7 @@ impl Ledger {
         }
     }
 
-    /// A leader told clients that an item is done.
+    /// Records that a leader reported an item as committed.
     pub(crate) fn commit(&mut self, op: OpId) {
         self.commits += 1;
         let Some(writes) = self.items.get(&op) else { return };
@@ -53,7 +54,8 @@ impl Ledger {
         }
     }
 
-    /// The last committed op up to `upto` that a tree lacks, with its key.
+    /// Finds a key whose last committed write up to `upto` is missing from `tree`, and returns it with that
+    /// write's op id.
     fn lost(&self, tree: &Tree, upto: OpId) -> Option<(Key, OpId)> {
         self.committed.iter().find_map(|(key, ops)| {
             let last = ops.range(..=upto).next_back()?;
@@ -64,16 +66,17 @@ impl Ledger {
         })
     }
 
-    /// Whether some item within these op ids, if only one that no client heard of, left the key absent: its tombstone may have been
-    /// collected, and then nothing tells it from a key that was never written.
+    /// Returns whether an item in `from..=upto`, even one that was never acknowledged, deleted the key. Its
+    /// tombstone may have been purged, which leaves the key indistinguishable from one that was never
+    /// written.
     pub(crate) fn may_be_absent(&self, key: Key, from: OpId, upto: OpId) -> bool {
         let absent =
             |writes: &WriteSet| (writes.clear && key < KEYS as Key) || writes.puts.contains(&(key, None));
         from <= upto && self.items.range(from..=upto).any(|(_, writes)| absent(writes))
     }
 
-    /// A replica leads. Checks that no other one did in this epoch, and that it has all that was
-    /// committed.
+    /// Records a new leader. Checks that the epoch had no other leader, and that this one has every committed
+    /// item.
     pub(crate) fn lead(&mut self, epoch: Epoch, node: &Node) {
         let run = (node.store, node.boot);
         if let Some(other) = self.led.insert(epoch, run)
@@ -88,13 +91,14 @@ impl Ledger {
         }
     }
 
-    /// A member shows everything up to an applied index.
+    /// Checks that a member's state at an applied index contains all committed writes and matches that of the
+    /// other members.
     pub(crate) fn visible(&mut self, applied: Applied, node: &Node) {
         if node.bad {
             return;
         }
         if applied.op < node.disk.live.floor {
-            // Files that were shipped have taken the place of its history: nothing may be read there.
+            // Transferred files have replaced the history at this index, so the replica must not be readable.
             let readable = node.process.as_ref().is_some_and(|process| process.replica.is_readable());
             if readable {
                 self.fail(|| format!("history kept: {} would show {} without it", node.store, applied.op));

@@ -1,8 +1,10 @@
-//! Development only: seeded simulation of replica groups and clusters, and checkers of their histories.
+//! Seeded simulation of replica groups and clusters, and checkers for their histories. For development only.
 //!
-//! One seed is one run: a [`plan::Plan`] of members, network, disks, faults and operations; a world over virtual time in which the real core of
-//! `kvorum-sync` runs on every node; a ledger of what was promised, checked all along; then faults stop, everything must converge, and
-//! the clients' history must be linearizable. [`torture`] judges the histories of real nodes by the same search.
+//! A seed determines a run. It yields a [`plan::Plan`] of the members, network, disks, faults and operations.
+//! The plan is executed in virtual time with the real `kvorum-sync` core on every node, while a ledger
+//! continuously checks the protocol's guarantees. After the faults stop, the group must converge, and the
+//! clients' history must be linearizable. [`torture`] checks the histories of real nodes with the same
+//! search.
 #![forbid(unsafe_code)]
 
 mod client;

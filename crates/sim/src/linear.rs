@@ -1,29 +1,31 @@
-//! Is a history linearizable? The algorithm of Wing and Gong ("Testing and verifying concurrent objects", 1993) with Lowe's memoisation
-//! ("Testing for linearizability", 2016): a depth-first search for an order of the operations that respects real time and the register's
-//! meaning, which remembers every (set of ordered operations, state) that it has been in.
+//! A linearizability checker. It uses the algorithm of Wing and Gong ("Testing and verifying concurrent
+//! objects", 1993) with Lowe's memoisation ("Testing for linearizability", 2016): a depth-first search for an
+//! order of the operations that respects real time and the semantics of a register, which remembers every
+//! visited pair of (set of ordered operations, state).
 //!
-//! Keys are independent, so each is searched alone. A write of unknown outcome may take effect at any moment after its call, or never.
+//! Keys are independent, so each is searched separately. A write with an unknown outcome may take effect at
+//! any moment after its call, or never.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use crate::history::{Asked, NO_VERSION, Operation, Told};
 
-/// States that one search may visit before it gives up.
+/// The maximum number of states that one search may visit.
 pub const STATES_MAX: usize = 2_000_000;
 
-/// What a search found.
+/// The result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// An order exists that explains every result.
     Linearizable,
-    /// There is none for this key.
+    /// No valid order exists for this key.
     Violated {
         /// The key.
         key: u32,
-        /// Its operations by time of call.
+        /// The key's operations, sorted by call time.
         operations: Vec<Operation>,
     },
-    /// Too large to tell: [`STATES_MAX`] states were visited.
+    /// The search was inconclusive, because it visited [`STATES_MAX`] states.
     TooLarge {
         /// The key.
         key: u32,
@@ -48,8 +50,8 @@ pub fn check(history: &[Operation]) -> Verdict {
     Verdict::Linearizable
 }
 
-/// Drops what explains nothing: reads without an answer, and writes of unknown outcome that no answer shows. Leaving such a write out of
-/// an order breaks nothing in it, since no operation saw it.
+/// Drops the operations that no result depends on: reads without a reply, and writes with an unknown outcome
+/// that were never observed. Omitting such a write cannot invalidate an order, because no operation saw it.
 fn relevant(operations: Vec<Operation>) -> Vec<Operation> {
     let mut values = BTreeMap::new();
     for operation in &operations {
@@ -75,7 +77,7 @@ fn relevant(operations: Vec<Operation>) -> Vec<Operation> {
         )
         .collect();
     let absent = shown.contains(&NO_VERSION);
-    // Versions that answers show, though no acknowledged write has them: some write of unknown outcome does.
+    // An observed version that no acknowledged write has must come from a write with an unknown outcome.
     let orphans = shown.iter().any(|version| *version != NO_VERSION && !done.contains(version));
     operations
         .into_iter()
@@ -90,7 +92,8 @@ fn relevant(operations: Vec<Operation>) -> Vec<Operation> {
         .collect()
 }
 
-/// What the register holds: the value, and its version if some answer told it, else only that it is above `floor`.
+/// The state of a register: its value, and its version if a result has revealed it. Otherwise the version is
+/// only known to be above `floor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Register {
     value: Option<u64>,
@@ -101,7 +104,7 @@ struct Register {
 impl Register {
     const NEW: Self = Self { value: None, version: Some(NO_VERSION), floor: 0 };
 
-    /// Whether clients see this version; what is absent has version 0 for them.
+    /// Returns whether clients may see `version`. An absent key has version 0 for them.
     fn is_at(self, version: u64) -> bool {
         if self.value.is_none() {
             return version == NO_VERSION;
@@ -109,17 +112,17 @@ impl Register {
         self.version.map_or(version > self.floor, |own| own == version)
     }
 
-    /// With the version that an answer told.
+    /// Returns the register with its version fixed to the one that a result revealed.
     fn pinned(self, version: u64) -> Self {
         if version == NO_VERSION { self } else { Self { version: Some(version), floor: version, ..self } }
     }
 
-    /// The next write's version is above this.
+    /// Returns the version that the next write must exceed.
     fn least(self, expected: Option<u64>) -> u64 {
         expected.filter(|version| *version != NO_VERSION).or(self.version).unwrap_or(self.floor)
     }
 
-    /// The register after the operation, or `None` if the answer can't be explained here.
+    /// Returns the register after `operation`, or `None` if its result is impossible in this state.
     fn after(self, operation: &Operation) -> Option<Self> {
         match (operation.asked, operation.told) {
             (Asked::Read, Told::Saw { value, version }) => {
@@ -155,14 +158,14 @@ struct Event {
     is_call: bool,
     next: usize,
     before: usize,
-    /// The position of the operation's end (of a call).
+    /// For a call, the index of the operation's end event.
     end: usize,
 }
 
-/// The search over a doubly linked list of events, from which ordered operations are lifted.
+/// The search over a doubly linked list of events, from which operations are unlinked as they are ordered.
 struct Search<'a> {
     operations: &'a [Operation],
-    /// Event 0 is the head, the last one the tail.
+    /// The list of events. The first and last elements are the head and tail sentinels.
     events: Vec<Event>,
     ordered: Vec<u64>,
     seen: HashSet<(Vec<u64>, Register)>,
@@ -171,7 +174,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(operations: &'a [Operation]) -> Self {
-        // At one moment calls come before ends: then the operations overlap, which allows more orders.
+        // At equal times, sort calls before ends, so that the operations overlap and more orders are allowed.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(operations.len() * 2);
         for (at, operation) in operations.iter().enumerate() {
             let end = if operation.told == Told::Unknown { u64::MAX } else { operation.end };
@@ -201,7 +204,7 @@ impl<'a> Search<'a> {
         Self { operations, events, ordered: vec![0; words], seen: HashSet::new(), taken: Vec::new() }
     }
 
-    /// Whether there is an order; `None` if the search grew too large.
+    /// Returns whether a valid order exists, or `None` if the search grew too large.
     fn run(mut self) -> Option<bool> {
         let mut register = Register::NEW;
         let mut at = self.events[0].next;
@@ -219,7 +222,7 @@ impl<'a> Search<'a> {
                     at = next;
                 }
             } else if self.operations[operation].told == Told::Unknown {
-                // Only ends of unknown outcomes are left: all that had to be ordered is.
+                // Only operations with unknown outcomes remain, and these need not be ordered.
                 return Some(true);
             } else {
                 let Some((back, before)) = self.taken.pop() else { return Some(false) };
@@ -235,7 +238,7 @@ impl<'a> Search<'a> {
         Some(true)
     }
 
-    /// Marks the operation as ordered, if that leads somewhere new.
+    /// Marks the operation as ordered and returns true, unless the resulting state was already visited.
     fn enter(&mut self, operation: usize, after: Register) -> bool {
         self.ordered[operation / 64] |= 1 << (operation % 64);
         let new = self.seen.insert((self.ordered.clone(), after));
@@ -345,7 +348,8 @@ mod tests {
         assert!(!good(&history));
     }
 
-    /// Every order of every subset that leaves out unknown outcomes only, tried one by one.
+    /// A brute-force checker that tries every order of every subset that omits only operations with unknown
+    /// outcomes.
     fn brute(operations: &[Operation], left: u32, register: Register) -> bool {
         let must =
             (0..operations.len()).filter(|at| left & 1 << at != 0 && operations[*at].told != Told::Unknown);

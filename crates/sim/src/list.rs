@@ -1,5 +1,5 @@
-//! A list that clients push to and pop from, as a leader evaluates it: what a command reads and writes follows from the leader's tree, and
-//! its answer may go out when everything that it saw is committed.
+//! The leader's evaluation of pushes and pops on a list. A command's reads and writes depend on the leader's
+//! tree, and its reply may be sent once everything that it observed is committed.
 
 use kvorum_sync::{Input, OpId, Proposal, Token};
 
@@ -10,12 +10,13 @@ use crate::server::Verdict;
 use crate::tree::{Key, Tree, Value, WriteSet};
 use crate::world::World;
 
-/// The key that says where the list begins and where it ends.
+/// The key that stores the positions of the list's head and tail.
 const ENDS: Key = 1 << 10;
-/// The key of its first element; the others follow.
+/// The key of the element at position 0. Later positions use consecutive keys.
 const ELEMENTS: Key = 1 << 12;
 
-/// The list of a tree: the positions of the first element and of the next one, and the version that says so.
+/// The bounds of the list: the positions of the first element and of the next one to be pushed, and the
+/// version at which they were written.
 struct Ends {
     first: u32,
     next: u32,
@@ -34,7 +35,7 @@ impl Ends {
     }
 }
 
-/// What a command comes to: what it writes, if anything, what it answers, and the versions that it saw.
+/// The result of evaluating a command: its writes, if any, its reply, and the versions that it observed.
 struct Evaluated {
     writes: Option<WriteSet>,
     answer: Option<Reply>,
@@ -66,7 +67,7 @@ fn evaluate(tree: &Tree, asks: &Asks, id: Option<Key>) -> Evaluated {
         _ => {
             let (written, value) = tree.newest(ELEMENTS + first, OpId::MAX);
             let mut puts = vec![Ends::put(first + 1, next), (ELEMENTS + first, None)];
-            // A retry gets the same element.
+            // Store the element in the idempotency record, so that a retry returns the same one.
             puts.extend(id.map(|id| (id, value)));
             let answer = Some(Reply::Saw { value, version: written });
             Evaluated { writes: put(puts), answer, saw: vec![version, written] }
@@ -97,7 +98,7 @@ impl Node {
 }
 
 impl World {
-    /// What the clients did with the list, and what is left in it now that all is over: as if a client popped it.
+    /// Returns the history of the list, followed by pops of the elements that remain at the end of the run.
     pub(crate) fn list_history(&self) -> Vec<Step> {
         let mut history = self.clients.list.clone();
         let leader = self.nodes.iter().max_by_key(|node| node.leads());

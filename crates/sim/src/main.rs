@@ -12,13 +12,13 @@ use kvorum_sim::shrink::{kind, shrink};
 use kvorum_sim::torture;
 use std::net::SocketAddr;
 
-/// Simulates replica groups by seed; exits with 1 if a run breaks a promise.
+/// Simulates replica groups from a seed; exits with 1 if a run violates a guarantee.
 #[derive(Debug, Parser)]
 #[command(version, about, args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Run this seed and print what came of it.
+    /// Run this seed and print the result.
     #[arg(long, conflicts_with = "swarm")]
     seed: Option<u64>,
     /// Stop the search after this many seconds [default: 10, or no limit with --upto].
@@ -30,7 +30,7 @@ struct Arguments {
     /// The last seed of the search.
     #[arg(long, conflicts_with = "seed")]
     upto: Option<u64>,
-    /// Run the shard's members of `kvorum-node` over the real engine, instead of the replication core alone.
+    /// Simulate whole replicas on the real storage engine, instead of only the replication core.
     #[arg(long)]
     cluster: bool,
     /// Run clients that use a list as a queue.
@@ -39,7 +39,7 @@ struct Arguments {
     /// With --seed: print everything that happened.
     #[arg(long)]
     trace: bool,
-    /// Runs that shrinking a failure may take.
+    /// The maximum number of runs used to shrink a failure.
     #[arg(long, default_value_t = 400)]
     shrink: usize,
 }
@@ -64,8 +64,8 @@ impl Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Writes to and reads from running nodes, while another program injects faults; exits with 1
-    /// if a promise is broken.
+    /// Writes to and reads from running nodes while another program injects faults; exits with 1 if a
+    /// guarantee is violated.
     Torture(Torture),
 }
 
@@ -77,31 +77,31 @@ struct Torture {
     /// How long clients write.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How long the nodes may take afterwards to answer every last question.
+    /// How long the nodes may take afterwards to serve the final verification reads.
     #[arg(long, default_value_t = 60)]
     settle_seconds: u64,
     /// How long one request may take.
     #[arg(long, alias = "patience-ms", default_value_t = 1000)]
     timeout_ms: u64,
-    /// Clients that share a few keys.
+    /// The number of register clients, which share a few keys.
     #[arg(long, default_value_t = 8)]
     registers: usize,
-    /// Clients that write each key once.
+    /// The number of ledger clients, which write each key once.
     #[arg(long, default_value_t = 2)]
     ledgers: usize,
-    /// Clients that measure how long writes are unavailable.
+    /// The number of probe clients, which measure how long writes are unavailable.
     #[arg(long, default_value_t = 8)]
     probes: usize,
-    /// Keys that the first kind uses at one time.
+    /// The number of keys that the register clients use at a time.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// What clients do follows from it; when they do it, does not.
+    /// The seed for the clients' choice of operations. It does not determine their timing.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Fail if the writes of a key are unavailable for longer.
+    /// Fail if the writes of a key are unavailable for longer than this.
     #[arg(long)]
     gap_max_ms: Option<u64>,
-    /// Names the run: keys begin with it.
+    /// The name of the run, which is the prefix of all its keys.
     #[arg(long, default_value = "torture")]
     run: String,
 }
@@ -174,7 +174,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Shrinks a failing seed, and prints what is left of it.
+/// Shrinks the plan of a failing seed, and prints the reduced plan with the end of its trace.
 fn explain(seed: u64, arguments: &Arguments) {
     eprintln!("shrinking seed {seed} …");
     let small = shrink(&arguments.plan(seed), arguments.shrink, |plan| {

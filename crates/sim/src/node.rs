@@ -1,4 +1,4 @@
-//! One simulated process: the core, its disk, and what a driver keeps in memory around them.
+//! A simulated node: the core, its disk, and the driver's in-memory state.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use crate::client::Request;
 use crate::disk::Disk;
 use crate::tree::{Tree, WriteSet};
 
-/// Values that travel beside a message.
+/// The values attached to a message.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Payload {
     #[default]
     None,
-    /// Beside a write.
+    /// The values of a write.
     Values(WriteSet),
-    /// Beside a piece: the remaining values of each item; whether it is the last one.
+    /// The data of a piece: the remaining values of each item, and whether the piece is the last one.
     Piece { items: BTreeMap<OpId, WriteSet>, last: bool },
 }
 
@@ -30,33 +30,33 @@ pub(crate) struct Held {
     pub(crate) payload: Payload,
 }
 
-/// What a transfer out of this node has pinned.
+/// The snapshot and progress of a transfer that this node serves.
 #[derive(Clone, Debug)]
 pub(crate) struct Pin {
     pub(crate) tree: Tree,
-    /// Where each read piece ended.
+    /// The last op id of each piece read so far.
     pub(crate) ends: BTreeMap<u64, OpId>,
     pub(crate) pieces: BTreeMap<u64, BTreeMap<OpId, WriteSet>>,
 }
 
-/// A process that runs.
+/// A running process.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) replica: Replica,
     pub(crate) held: Vec<Held>,
     pub(crate) durable: RecordId,
-    /// Values of items on their way: until they are below the applied index.
+    /// The values of recent items, kept until they are below the applied index.
     pub(crate) recent: BTreeMap<OpId, WriteSet>,
-    /// Values that came for an adoption.
+    /// The values staged for an adoption.
     pub(crate) staged: BTreeMap<OpId, WriteSet>,
-    /// Files that have been shipped, until the last one swaps them in.
+    /// The contents of transferred files, kept until the last piece swaps them in.
     pub(crate) shipped: BTreeMap<OpId, WriteSet>,
     pub(crate) pins: BTreeMap<TransferId, Pin>,
     pub(crate) visible: OpId,
     pub(crate) requests: BTreeMap<Token, Request>,
     pub(crate) by_op: BTreeMap<OpId, Token>,
     pub(crate) tokens: u64,
-    /// Kept for its memory.
+    /// A buffer for the core's effects, kept to avoid allocation.
     pub(crate) out: Effects,
 }
 
@@ -64,19 +64,19 @@ pub(crate) struct Process {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) store: StoreId,
-    /// Counts starts: events of an earlier process are void.
+    /// The number of starts. Events for an earlier process are ignored.
     pub(crate) boot: u64,
     pub(crate) disk: Disk,
     pub(crate) process: Option<Process>,
-    /// Thousandths of the true speed.
+    /// The speed of the clock, in thousandths of the true speed.
     pub(crate) clock_speed: u64,
     pub(crate) clock_offset: u64,
     pub(crate) paused_until: u64,
     pub(crate) slow_until: u64,
     pub(crate) full_until: u64,
-    /// The next value to be stored changes on its way.
+    /// Whether the next value to be stored will be corrupted.
     pub(crate) flips: bool,
-    /// What it holds is wrong, until it is rebuilt.
+    /// Whether the node holds corrupt data, which lasts until it is rebuilt.
     pub(crate) bad: bool,
 }
 
@@ -101,7 +101,7 @@ impl Node {
         Moment(self.clock_offset + now / 1000 * self.clock_speed + now % 1000 * self.clock_speed / 1000)
     }
 
-    /// Starts a process over what the disk has.
+    /// Starts a process from the contents of the disk.
     pub(crate) fn start(&mut self, nonce: u64, config: Config) {
         self.boot += 1;
         let mut out = Effects::new();
@@ -125,18 +125,18 @@ impl Node {
         });
     }
 
-    /// What the core is told of the tree's floors.
+    /// Returns the input that reports the tree's GC watermarks to the core.
     pub(crate) fn floors(&self) -> Input {
         Input::GcWatermarks { floor: self.disk.live.floor, gc_floor: self.disk.live.gc_floor }
     }
 
-    /// The epoch that the process leads, if it does.
+    /// Returns the epoch that the process leads, if any.
     pub(crate) fn leads(&self) -> Option<Epoch> {
         let replica = &self.process.as_ref()?.replica;
         (replica.role() == kvorum_sync::RoleName::Leader).then(|| replica.epoch())
     }
 
-    /// Values of an item that must be sent again.
+    /// Returns the values of an item that must be resent.
     pub(crate) fn values_of(&self, op: OpId) -> WriteSet {
         let recent = self.process.as_ref().and_then(|process| process.recent.get(&op)).cloned();
         recent.or_else(|| self.disk.live.tree.item(op)).unwrap_or_default()

@@ -1,78 +1,78 @@
-//! A run, drawn from its seed: members, network, disks, faults and operations, all drawn before the
-//! run, so that any of it can be left out.
+//! The plan of a run: its members, network, disks, faults and operations. All are drawn from the seed before
+//! the run, so that shrinking can remove any of them.
 
 use crate::dice::Dice;
 use crate::tree::Key;
 
-/// Keys that clients touch.
+/// The number of keys that clients access.
 pub(crate) const KEYS: u64 = 6;
 
-/// Something that goes wrong, for a while.
+/// A temporary fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process dies; what was not durable may be gone.
+    /// The process crashes, and may lose writes that were not durable.
     Crash {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// All processes die at once.
+    /// All processes crash simultaneously.
     PowerCut,
     /// The process is paused; its clock continues.
     Pause {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// Nothing gets from one to the other.
+    /// All messages from one node to another are lost.
     Cut {
-        /// From.
+        /// The sending node.
         from: usize,
-        /// To.
+        /// The receiving node.
         to: usize,
     },
-    /// One is alone.
+    /// One node is cut off from all others.
     Isolate {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// Every fsync takes long.
+    /// Every fsync is slow.
     SlowDisk {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
     /// Nothing can be stored.
     FullDisk {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// The disk is replaced by an empty one: another member comes back, and takes the old one's place.
+    /// The disk is replaced with an empty one. The node returns as a new member, which replaces the old one.
     Wipe {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// The control plane names another manager, with nothing wrong.
+    /// The control plane nominates a new manager although nothing is wrong.
     Nominate,
-    /// The leader is cut off from the other members, which are given another manager; clients still
-    /// reach it. Those may restart at the same moment.
+    /// The leader is cut off from the other members, one of which is nominated, while clients can still reach
+    /// it. The other members may restart at the same moment.
     Depose {
         /// Whether the others restart.
         restart: bool,
     },
-    /// Of three members one leads, the second is named manager and does not reach the first, and the third, on whom all depends, has a slow
-    /// disk and dies for a moment.
+    /// In a group of three, the second member is nominated but cannot reach the leader. The third, which both
+    /// need for a majority, has a slow disk and crashes briefly.
     Pivot {
         /// Which follower is the third one.
         third: usize,
-        /// Whether the leader dies too.
+        /// Whether the leader crashes too.
         both: bool,
     },
-    /// A value changes in a member's memory on its way to the disk.
+    /// A bit of a value flips in a member's memory before the value is stored.
     Flip {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
-    /// The machine loses power; with `written` durability that takes what was acknowledged.
+    /// The machine loses power. With `written` durability, this may lose acknowledged writes.
     PowerLoss {
-        /// Which.
+        /// The affected node.
         node: usize,
     },
     /// An operator drains the leader's node.
@@ -82,120 +82,121 @@ pub enum Fault {
 /// A fault with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedFault {
-    /// When it begins (microseconds).
+    /// The start time in microseconds.
     pub at: u64,
-    /// How long it lasts (microseconds).
+    /// The duration in microseconds.
     pub lasts: u64,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// How a read is answered.
+/// The read mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// By the leader.
+    /// The leader serves the read.
     Leader,
-    /// By the replica that got it, with the leader's confirmation.
+    /// The replica that received the read serves it, with the leader's confirmation.
     Follower,
-    /// So, with a label where a write is in flight.
+    /// Like `Follower`, but a write in flight is reported as a label.
     Labelled,
-    /// By any replica, from its applied index.
+    /// Any replica serves the read at its applied index.
     Stale,
 }
 
-/// What a client does.
+/// The kind of a client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Deed {
     /// Read a key.
     Read(Mode),
-    /// Write it.
+    /// Write a key.
     Write,
-    /// Delete it.
+    /// Delete a key.
     Delete,
-    /// Write it if it has the version that the client saw last.
+    /// Write a key if it still has the version that the client saw last.
     Conditional,
-    /// Write it and its neighbour in one item.
+    /// Write a key and its neighbour in one item.
     Pair,
     /// Clear everything.
     Clear,
     /// Push an element to the list.
     Push,
-    /// Pop an element from it; with a request id: wait for one.
+    /// Pop an element from the list. With a request id, wait for one if the list is empty.
     Pop,
 }
 
-/// One operation of a client. A client does its operations one after the other.
+/// One planned operation of a client. A client performs its operations in sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deeds {
-    /// Not before this time (microseconds).
+    /// The earliest start time in microseconds.
     pub at: u64,
-    /// Who.
+    /// The client.
     pub client: u32,
     /// The key.
     pub key: Key,
-    /// What.
+    /// The kind of operation.
     pub deed: Deed,
-    /// Whether it carries a request id, and is tried again when its outcome is unknown.
+    /// Whether the operation has a request id, and is therefore retried when its outcome is unknown.
     pub request_id: bool,
 }
 
-/// What a run is after.
+/// The kind of scenario that a run focuses on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// A little of everything.
+    /// A mix of faults and operations.
     Mixed,
-    /// Leaders that don't know that they lead no more, with readers at them.
+    /// Leaders that do not know that they were deposed, with clients reading from them.
     Deposed,
-    /// One member between two epochs, with a slow disk, that dies.
+    /// A member with a slow disk crashes while two epochs depend on it.
     Pivot,
-    /// Digests: a value flips, the odd member is quarantined and rebuilt.
+    /// Digest checks: a value is corrupted, and the affected member is quarantined and rebuilt.
     Flips,
-    /// `written` durability: power loss takes acknowledged items from one member at a time.
+    /// `written` durability: a power failure loses acknowledged items on one member at a time.
     Written,
-    /// Leaders are drained; nothing else happens, and no outcome is unknown.
+    /// Leaders are drained. There are no other faults, and no outcome may be unknown.
     Drains,
     /// Clients push to and pop from a list, while nodes crash, are cut off, and leaders change.
     Queues {
-        /// Whether a retry carries the id of the request. Without it, it pops another element.
+        /// Whether a retry carries the request's id. Without it, a retried pop removes another element.
         sends_ids: bool,
     },
 }
 
-/// A whole run.
+/// The plan of a whole run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// Where it came from; also the seed of all later chance.
+    /// The seed that produced the plan. It also seeds all random choices during the run.
     pub seed: u64,
-    /// What it is after.
+    /// The kind of scenario.
     pub profile: Profile,
-    /// Members at the start.
+    /// The initial number of members.
     pub members: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: u32,
-    /// Probability that a message is lost.
+    /// The probability that a message is lost.
     pub loss: f64,
-    /// Probability that it comes twice.
+    /// The probability that a message is duplicated.
     pub duplicates: f64,
-    /// Probability that it comes late.
+    /// The probability that a message is delayed.
     pub late: f64,
     /// Whether clocks run at different speeds.
     pub skew: bool,
-    /// Whether history is collected while it runs.
+    /// Whether history is garbage-collected during the run.
     pub collect: bool,
-    /// Whether values are stored like large collections, with purge markers. Only for whole members.
+    /// Whether values are stored like large collections, with purge markers. Used only in the simulation of
+    /// whole replicas.
     pub purges: bool,
-    /// Small windows and retentions, so that their ends are met.
+    /// Whether windows and retention limits are small, so that the run reaches them.
     pub tight: bool,
-    /// When faults stop and everything must converge (microseconds).
+    /// The time in microseconds at which faults stop and the group must start to converge.
     pub heal_at: u64,
-    /// What goes wrong.
+    /// The faults to inject.
     pub faults: Vec<TimedFault>,
-    /// What clients do.
+    /// The clients' operations.
     pub deeds: Vec<Deeds>,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Returns the plan for `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         match seed % 8 {

@@ -1,14 +1,14 @@
-//! Plans that are after one kind of trouble, which a little of everything seldom meets.
+//! Plans that each focus on one kind of scenario, which the mixed profile rarely produces.
 
 use crate::dice::Dice;
 use crate::plan::{Deed, Deeds, Fault, Mode, Plan, Profile, TimedFault};
 use crate::tree::Key;
 
-/// Keys that clients touch where they should meet each other.
+/// The number of keys used when clients should contend with each other.
 const FEW_KEYS: u64 = 2;
 
 impl Plan {
-    /// A quiet run of three members.
+    /// Returns a plan with three members and no faults or operations.
     fn quiet(seed: u64, profile: Profile, heal_at: u64) -> Self {
         Self {
             seed,
@@ -28,7 +28,7 @@ impl Plan {
         }
     }
 
-    /// Draws what clients do: `reads` of ten are reads by the leader.
+    /// Adds `deeds` random client operations on `keys` keys, of which `reads` in ten are leader reads.
     fn busy(&mut self, dice: &mut Dice, deeds: u64, keys: u64, reads: u64) {
         for _ in 0..deeds {
             let deed = match dice.range(0, 10) {
@@ -48,7 +48,7 @@ impl Plan {
         self.deeds.sort_by_key(|deed| deed.at);
     }
 
-    /// A fault every `gap` or so.
+    /// Adds a fault about every `gap` microseconds.
     fn every(&mut self, dice: &mut Dice, gap: u64, mut draw: impl FnMut(&mut Dice) -> (Fault, u64)) {
         let mut at = dice.range(200_000, 200_000 + gap);
         while at < self.heal_at {
@@ -63,7 +63,7 @@ impl Plan {
         let heal_at = dice.range(3_000_000, 6_000_000);
         let mut plan = Self::quiet(seed, Profile::Deposed, heal_at);
         plan.clients = 12;
-        // Answers to a round that arrive when the leader is one no more: both of them late.
+        // Delay many messages, so that both replies to a read round can arrive after the leader was deposed.
         plan.late = 0.2 * dice.range(1, 4) as f64;
         plan.tight = dice.chance(0.3);
         plan.every(&mut dice, 700_000, |dice| {
@@ -91,8 +91,8 @@ impl Plan {
         let heal_at = dice.range(2_000_000, 5_000_000);
         let mut plan = Self::quiet(seed, Profile::Flips, heal_at);
         plan.members = [3, 3, 5][dice.index(3)];
-        // No replica catches up while a leader has wrong data that was not found yet: it would take
-        // the leader's digest for true.
+        // Inject no other faults: a replica that caught up from a leader with undetected corruption would
+        // accept that leader's digest as correct.
         let members = plan.members;
         plan.every(&mut dice, 900_000, |dice| (Fault::Flip { node: dice.index(members) }, 1));
         plan.busy(&mut dice, 160, 6, 2);
@@ -123,7 +123,8 @@ impl Plan {
         plan
     }
 
-    /// The plan of a seed in which clients use a list as a queue. Not among those of [`Plan::of`].
+    /// Returns the plan for `seed` in which clients use a list as a queue. [`Plan::of`] never returns such a
+    /// plan.
     #[must_use]
     pub fn queues(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x7175_6575);
@@ -155,7 +156,7 @@ impl Plan {
                 client: u32::try_from(dice.range(0, u64::from(plan.clients))).unwrap_or(0),
                 key: 0,
                 deed: if dice.chance(0.5) { Deed::Push } else { Deed::Pop },
-                // Without one, an outcome may stay unknown.
+                // Omit some request ids, so that some outcomes stay unknown.
                 request_id: dice.chance(0.9),
             });
         }

@@ -1,4 +1,4 @@
-//! Virtual time: what is to happen, and when; and the ways between nodes.
+//! The event queue in virtual time, and the network links between nodes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use crate::dice::Dice;
 use crate::plan::Plan;
 
-/// What is to happen, in order of time; at the same time in the order in which it was added.
+/// The scheduled events in order of time. Events with the same time keep their insertion order.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     order: BinaryHeap<Reverse<(u64, u64)>>,
@@ -25,7 +25,7 @@ impl<E> Queue<E> {
         self.waiting.insert(self.numbers, event);
     }
 
-    /// Takes out what is next, unless it lies beyond `until`.
+    /// Removes and returns the next event, unless it is later than `until`.
     pub(crate) fn next(&mut self, until: u64) -> Option<(u64, E)> {
         let Reverse((time, number)) = self.order.peek().copied()?;
         if time > until {
@@ -36,7 +36,7 @@ impl<E> Queue<E> {
     }
 }
 
-/// Ways between nodes on which nothing gets through, each with how many faults hold it.
+/// The directed links that are cut, each with the number of active faults that cut it.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts(BTreeMap<(usize, usize), u32>);
 
@@ -45,7 +45,7 @@ impl Cuts {
         *self.0.entry(way).or_insert(0) += 1;
     }
 
-    /// A fault ends. Answers whether that opens the way.
+    /// Ends one fault on a link. Returns whether the link is now restored.
     pub(crate) fn heal(&mut self, way: (usize, usize)) -> bool {
         let Some(count) = self.0.get_mut(&way) else { return false };
         *count -= 1;
@@ -60,12 +60,14 @@ impl Cuts {
         self.0.contains_key(&way)
     }
 
-    /// Whether two nodes can have a connection.
+    /// Returns whether the link between two nodes is cut in either direction, so that they cannot be
+    /// connected.
     pub(crate) fn part(&self, one: usize, other: usize) -> bool {
         self.has((one, other)) || self.has((other, one))
     }
 
-    /// For how long each copy of a message that is sent now is in flight. None arrives if all are lost.
+    /// Returns the delay of each copy of a message that is sent now. The result is empty if all copies are
+    /// lost.
     pub(crate) fn flights(&self, way: (usize, usize), now: u64, plan: &Plan, dice: &mut Dice) -> Vec<u64> {
         let stormy = now < plan.heal_at;
         let copies = if stormy && dice.chance(plan.duplicates) { 2 } else { 1 };

@@ -8,33 +8,33 @@ use crate::plan::{Plan, Profile};
 use crate::times::GOOD_CLOCKS_MS;
 use crate::world::World;
 
-/// Time to converge after faults stop, in microseconds.
+/// The time allowed for convergence after the faults stop, in microseconds.
 const PEACE_MICROS: u64 = 40_000_000;
-/// Between two looks whether it has.
+/// The interval between two convergence checks.
 const LOOK_MICROS: u64 = 100_000;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The same for the same plan, always.
+    /// The hash of the run's trace, which is always the same for the same plan.
     pub hash: u64,
-    /// What was wrong.
+    /// The violation found, if any.
     pub failure: Option<String>,
-    /// Events that happened.
+    /// The number of events processed.
     pub events: u64,
-    /// Items committed, and epochs led.
+    /// A count of the reported commits.
     pub commits: u64,
-    /// Epochs that were led.
+    /// The number of epochs that had a leader.
     pub epochs: u64,
-    /// Operations in the history.
+    /// The number of operations in the history.
     pub operations: usize,
-    /// Virtual time, in microseconds.
+    /// The duration of the run in microseconds of virtual time.
     pub micros: u64,
-    /// What happened, if asked for.
+    /// The lines of the trace, if they were requested.
     pub lines: Vec<String>,
 }
 
-/// The core's settings for a plan.
+/// Returns the core's settings for a plan.
 #[must_use]
 pub fn config_of(plan: &Plan) -> Config {
     let mut config = Config { time_lead_ms: GOOD_CLOCKS_MS, ..Config::default() };
@@ -47,13 +47,13 @@ pub fn config_of(plan: &Plan) -> Config {
     config
 }
 
-/// Runs a plan with the sound core.
+/// Runs a plan with all protocol rules enabled.
 #[must_use]
 pub fn run(plan: &Plan, keep_lines: bool) -> Outcome {
     run_with(plan, config_of(plan), keep_lines)
 }
 
-/// Runs a plan with other settings of the core.
+/// Runs a plan with custom settings of the core.
 #[must_use]
 pub fn run_with(plan: &Plan, config: Config, keep_lines: bool) -> Outcome {
     let mut world = World::new(plan.clone(), config);

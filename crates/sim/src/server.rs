@@ -1,4 +1,5 @@
-//! How a node answers clients: it evaluates a deed against its tree, and lets the core say when the answer may go out.
+//! Request handling in a simulated node. The node evaluates a request on its tree, and the core decides when
+//! the reply may be sent.
 
 use kvorum_sync::{Input, KeyState, Moment, OpId, Outcome, Proposal, ReadScope, ShortList, StoreId, Token};
 
@@ -7,15 +8,15 @@ use crate::node::{Node, Payload};
 use crate::plan::Mode;
 use crate::tree::{Key, WriteSet, hash_of};
 
-/// What the node does with a request: answers at once, or feeds the core.
+/// The next step for a request: reply immediately, or pass an input to the core.
 pub(crate) enum Verdict {
     Answer(Reply),
     Feed(Input, Payload),
 }
 
 impl Node {
-    /// Evaluates a request. It is kept under a new token if the core has to say something.
-    /// `wall_ms`: what its wall clock says.
+    /// Evaluates a request, and registers it under a new token if its reply depends on the core. `wall_ms` is
+    /// the reading of the node's wall clock.
     pub(crate) fn serve(&mut self, now: u64, wall_ms: u64, mut request: Request) -> Verdict {
         let moment = self.clock(now);
         let refused = Verdict::Answer(Reply::Refused { leader: self.known_leader() });
@@ -49,7 +50,7 @@ impl Node {
         self.process.as_ref().and_then(|process| process.replica.leader())
     }
 
-    /// Gives the input its token, and remembers the request under it.
+    /// Assigns a new token to `input`, and registers the request under it.
     pub(crate) fn keep(&mut self, mut input: Input, request: Request) -> Verdict {
         let Some(process) = &mut self.process else {
             return Verdict::Answer(Reply::Refused { leader: None });
@@ -88,7 +89,7 @@ impl Node {
         (Input::Read { token: Token(0), rests_on }, Some(answer))
     }
 
-    /// Whether a read needs no quorum round, because a follower has given its word for it.
+    /// Returns whether a read needs no quorum round, because a follower has confirmed it.
     fn is_confirmed(&self, request: &Request, input: &Input) -> bool {
         let (Some(process), Some(word), Input::Read { rests_on, .. }) =
             (&self.process, request.confirmation, input)
@@ -141,7 +142,7 @@ impl Node {
         ))
     }
 
-    /// The answer of a follower's read that may be given here; `None`: ask the leader instead.
+    /// Returns the reply to a follower read, or `None` if the leader must serve it.
     pub(crate) fn read_here(&self, key: Key, mode: Mode, at: OpId, state: KeyState) -> Option<Reply> {
         let tree = &self.disk.live.tree;
         if mode == Mode::Labelled && state.pending != OpId::ZERO {
@@ -151,12 +152,13 @@ impl Node {
             let (version, value) = tree.newest(key, at);
             return Some(Reply::Saw { value, version: shown(version, value) });
         }
-        // Of two keys with one hash the other one may have been written: then this one's version differs.
+        // If two keys share a hash, the item may have written the other key, in which case the versions
+        // differ.
         let (version, value) = tree.newest(key, state.committed);
         (version == state.committed.version()).then_some(Reply::Saw { value, version: shown(version, value) })
     }
 
-    /// Takes the request whose item is settled, with its reply.
+    /// Removes the request whose item has reached an outcome, and returns it with its reply.
     pub(crate) fn settled(&mut self, op: OpId, outcome: Outcome) -> Option<(Request, Reply)> {
         let process = self.process.as_mut()?;
         let token = process.by_op.remove(&op)?;

@@ -1,15 +1,15 @@
-//! A smaller plan that still fails in the same way.
+//! Shrinking: finds a smaller plan that fails in the same way.
 
 use crate::plan::Plan;
 
-/// What kind of failure it is: the words before the first colon.
+/// Returns the kind of a failure, which is the text before the first colon.
 #[must_use]
 pub fn kind(failure: &str) -> &str {
     failure.split(':').next().unwrap_or(failure)
 }
 
-/// Leaves out faults, operations and troubles of the network as long as the run fails in the same way. `fails` runs a plan and gives
-/// the kind of its failure; it is called at most `runs_max` times.
+/// Removes faults, operations and network disturbances from `plan` as long as it still fails in the same way.
+/// `fails` runs a plan and returns the kind of its failure. At most `runs_max` candidates are tried.
 pub fn shrink(plan: &Plan, runs_max: usize, mut fails: impl FnMut(&Plan) -> Option<String>) -> Plan {
     let mut best = plan.clone();
     let Some(wanted) = fails(plan) else { return best };
@@ -57,7 +57,7 @@ pub fn shrink(plan: &Plan, runs_max: usize, mut fails: impl FnMut(&Plan) -> Opti
     }
 }
 
-/// Drops ever smaller parts of one list.
+/// Tries to remove successively smaller ranges from one of the plan's lists.
 fn drop_parts(
     best: &mut Plan,
     attempt: &mut impl FnMut(Plan, &mut Plan) -> bool,

@@ -1,4 +1,5 @@
-//! Wall clocks, some of which are hours and days wrong for a while, and the times at which items were evaluated by them.
+//! Simulated wall clocks, which may temporarily be wrong by hours or days, and checks of the times that
+//! leaders assign to items.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +7,19 @@ use kvorum_sync::{OpId, StoreId};
 
 use crate::dice::Dice;
 
-/// Clocks that are good differ by less, in milliseconds.
+/// The maximum skew between correct clocks, in milliseconds.
 pub(crate) const GOOD_CLOCKS_MS: u64 = 5_000;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// What wall clocks begin with.
+/// The wall-clock time at the start of a run.
 const WALL_BEGINS_MS: u64 = 1000 * HOUR_MS;
 
-/// For so long a clock may be wrong.
+/// The length of a period during which a clock may be wrong.
 const WRONG_FOR_MICROS: u64 = 300_000;
 
-/// What a node's wall clock says, in milliseconds, so many after the beginning by its own count. Where clocks are set (`jumps`), it is for some moments
-/// hours or days ahead or behind.
+/// Returns the reading of a node's wall clock in milliseconds, when the node has counted `since_ms` since the
+/// start. If `jumps` is true, the clock is occasionally hours or days ahead or behind.
 pub(crate) fn wall_ms(seed: u64, store: StoreId, now_micros: u64, since_ms: u64, jumps: bool) -> u64 {
     let right = WALL_BEGINS_MS + since_ms;
     let turn = Dice::new(seed ^ (store.0 << 48) ^ (now_micros / WRONG_FOR_MICROS)).any();
@@ -30,23 +31,24 @@ pub(crate) fn wall_ms(seed: u64, store: StoreId, now_micros: u64, since_ms: u64,
     }
 }
 
-/// When an item was evaluated, in milliseconds.
+/// The time at which an item was evaluated, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evaluated {
-    /// By the shard's time.
+    /// The shard's time.
     pub(crate) time: u64,
-    /// By the leader's wall clock.
+    /// The leader's wall clock.
     pub(crate) wall: u64,
 }
 
 impl Evaluated {
-    /// Whether the shard's time fell from this item to the next one, although the clocks of both leaders were good.
+    /// Returns whether the shard's time decreased from this item to `next`, although the clocks of both
+    /// leaders were correct.
     fn falls_to(self, next: Evaluated) -> bool {
         self.time > next.time && self.time <= next.wall + GOOD_CLOCKS_MS
     }
 }
 
-/// When items were evaluated; those that are known to be committed and those that are not.
+/// The evaluation times of items, separated by whether they are known to be committed.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
     proposed: BTreeMap<OpId, Evaluated>,
@@ -54,7 +56,8 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// A leader gave an item its time. Answers what is wrong with that.
+    /// Records the time that a leader assigned to an item. Returns an error message if it is too far ahead of
+    /// the leader's clock.
     pub(crate) fn proposed(&mut self, op: OpId, at: Evaluated) -> Option<String> {
         self.proposed.insert(op, at);
         let Evaluated { time, wall } = at;
@@ -62,7 +65,8 @@ impl Times {
             .then(|| format!("time: {op} was evaluated at {time} ms, when the clock said {wall} ms"))
     }
 
-    /// An item is committed. Answers what is wrong: time may fall from one item to the next only where a clock was wrong.
+    /// Records that an item is committed. Returns an error message if the time decreased between consecutive
+    /// items although no clock was wrong.
     pub(crate) fn committed(&mut self, op: OpId) -> Option<String> {
         let at = self.proposed.remove(&op)?;
         self.committed.insert(op, at);
@@ -74,7 +78,8 @@ impl Times {
     }
 
     fn falls(&self, (first, at): (OpId, Evaluated), (next, then): (OpId, Evaluated)) -> Option<String> {
-        // One between them, whose outcome is unknown, may have been evaluated by a wrong clock.
+        // Skip the check if there is an item with an unknown outcome between the two, because it may have
+        // been evaluated with a wrong clock.
         let is_next = self.proposed.range(first..next).next().is_none();
         (is_next && at.falls_to(then))
             .then(|| format!("time: {first} was evaluated at {} ms, and {next} at {} ms", at.time, then.time))

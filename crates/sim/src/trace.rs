@@ -1,4 +1,4 @@
-//! What happened, as a hash that tells whether two runs were the same, and as lines for a person.
+//! The trace of a run: a hash that shows whether two runs were identical, and optional human-readable lines.
 
 use std::fmt::Display;
 use std::hash::{Hash, Hasher};
@@ -15,7 +15,7 @@ impl Default for Fnv {
 
 impl Hasher for Fnv {
     fn finish(&self) -> u64 {
-        // FNV alone leaves the upper bits of short inputs alike.
+        // Mix the result, because plain FNV gives short inputs similar upper bits.
         let mixed = (self.0 ^ (self.0 >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed ^ (mixed >> 29)
     }
@@ -27,11 +27,11 @@ impl Hasher for Fnv {
     }
 }
 
-/// The run so far.
+/// The trace of the run so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trace {
     hash: Fnv,
-    /// Kept only when a person wants to read them.
+    /// The human-readable lines, kept only on request.
     pub(crate) lines: Option<Vec<String>>,
 }
 
@@ -41,7 +41,7 @@ impl Trace {
         event.hash(&mut self.hash);
     }
 
-    /// A line for a person; the text is made only if it is kept.
+    /// Adds a human-readable line. `text` is evaluated only if lines are kept.
     pub(crate) fn line<T: Display>(&mut self, now: u64, text: impl FnOnce() -> T) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>10.3} ms  {}", now as f64 / 1000.0, text()));

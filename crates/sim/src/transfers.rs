@@ -1,4 +1,5 @@
-//! Data between members: what a source reads from its pinned snapshot, what a receiver stores.
+//! Simulated transfers between members: the source reads from its pinned snapshot, and the receiver stores
+//! the data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +11,11 @@ use crate::node::{Payload, Pin};
 use crate::tree::WriteSet;
 use crate::world::World;
 
-/// Items in one piece: few, so that a transfer has many.
+/// The number of items in one piece. It is small so that a transfer has many pieces.
 const PIECE_ITEMS: usize = 3;
 
 impl World {
-    /// Carries out an effect of a transfer. `again` takes what the core must hear at once.
+    /// Executes a transfer effect. Inputs that the core must receive immediately are appended to `again`.
     pub(crate) fn transfer(
         &mut self,
         node: usize,
@@ -55,10 +56,11 @@ impl World {
         let at = &mut self.nodes[node];
         let Some(process) = &mut at.process else { return Input::PieceFailed { transfer } };
         let gone = match want {
-            // Versions between the target and the floor may have taken those at the target.
+            // If the floor is above the target, the versions visible at the target may have been purged in
+            // favour of newer ones.
             Want::Final { upto, .. } => at.disk.live.floor > *upto,
-            // Items above the own applied index are given with the values that remain of them: a
-            // replica that adopts them serves no reads before the basis' end.
+            // Items above the local applied index are sent with whatever values remain, because a replica
+            // that adopts them serves no reads before the end of the basis.
             Want::Items(ops) => {
                 let collected = at.disk.live.floor.min(process.replica.applied().op);
                 ops.iter().any(|op| *op <= collected)
@@ -92,7 +94,7 @@ impl World {
         Payload::Piece { items, last }
     }
 
-    /// Stores a piece. Returns what the core must hear of the floors: they came with the data.
+    /// Stores a piece. If that raised the GC watermarks, returns the input that reports them to the core.
     fn ingest(
         &mut self,
         node: usize,
@@ -128,9 +130,11 @@ impl World {
     }
 }
 
-/// The position of a cursor, for the same kind of transfer. What came in another way may not be
-/// durable: then all is sent again. Files of two sources never mix: one may have purged the
-/// tombstone of what the other still had.
+/// Returns the version at which to resume from `cursor`, or 0 to start from the beginning.
+///
+/// A cursor of another kind of transfer is ignored, because the data received that way may not be durable. A
+/// file transfer never resumes: files of two sources must not mix, because one source may have purged the
+/// tombstone of a value that the other still had.
 fn version_of(cursor: &[u8], way: TransferKind) -> u64 {
     match cursor.split_first() {
         Some((of, version)) if *of == way as u8 && way != TransferKind::Files => {
@@ -142,8 +146,8 @@ fn version_of(cursor: &[u8], way: TransferKind) -> u64 {
 
 type Pieces = (BTreeMap<OpId, WriteSet>, Option<Vec<OpId>>);
 
-/// The next items of a transfer behind `begin`, and at its end the doubtful ones that are valid.
-/// `None`: the source lacks something.
+/// Returns the next items of a transfer after `begin` and, for the last piece, the `doubtful` items that the
+/// source confirms. Returns `None` if the source lacks an item.
 fn pieces_of(pin: &Pin, way: TransferKind, want: &Want, begin: OpId) -> Option<Pieces> {
     let mut items = BTreeMap::new();
     match want {
@@ -160,7 +164,8 @@ fn pieces_of(pin: &Pin, way: TransferKind, want: &Want, begin: OpId) -> Option<P
             let since = if way == TransferKind::Files { OpId::ZERO } else { *since };
             let left = pin.tree.between(begin.max(since), OpId::MAX);
             let final_left = left.iter().filter(|version| **version <= upto.version()).count();
-            // As whole tables would, a piece carries what lies above the target too: the ceiling must drop it.
+            // Like a whole table file, a piece also carries entries above the target, which the ceiling must
+            // drop.
             for version in left.iter().take(PIECE_ITEMS) {
                 let op = OpId::from_version(*version);
                 items.insert(op, pin.tree.item(op)?);

@@ -1,4 +1,4 @@
-//! A member's values as the simulation stores them: every version of every key, as a `kvorum-engine` tree would.
+//! A model of a `kvorum-engine` tree, which stores every version of every key of a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -12,13 +12,13 @@ pub(crate) type Key = u32;
 /// A value; `None` is a tombstone.
 pub(crate) type Value = Option<u64>;
 
-/// Keys from here on hold the records of request ids.
+/// The first of the keys that hold idempotency records.
 pub(crate) const REQUESTS: Key = 1 << 20;
 
-/// What one item writes.
+/// The writes of one item.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct WriteSet {
-    /// Everything is cleared.
+    /// Whether the item clears the tree.
     pub(crate) clear: bool,
     pub(crate) puts: Vec<(Key, Value)>,
 }
@@ -34,7 +34,7 @@ impl WriteSet {
         self.puts.iter().fold(cleared, |sum, (key, value)| sum.with(hash(*key, *value)))
     }
 
-    /// With a bit of its first value changed.
+    /// Returns a copy with one bit of the first value flipped.
     pub(crate) fn flipped(&self) -> Self {
         let mut flipped = self.clone();
         if let Some((_, value)) = flipped.puts.first_mut() {
@@ -49,7 +49,8 @@ impl WriteSet {
     }
 }
 
-/// Keys 0 and 1 share a hash: that may cost waiting, never a wrong answer.
+/// Returns the hash of a key. Keys 0 and 1 collide on purpose: a collision may delay a read, but must never
+/// cause a wrong result.
 pub(crate) fn hash_of(key: Key) -> KeyHash {
     KeyHash(u64::from(key.max(1)))
 }
@@ -76,7 +77,8 @@ impl Tree {
         self.entries.retain(|(_, version), _| *version != op.version());
     }
 
-    /// The newest version of a key at or below `at`, and its value; version 0 for none. A tombstone and a clear have their version here.
+    /// Returns the newest version of `key` at or below `at` with its value, or version 0 if there is none. A
+    /// tombstone or a clear is returned with its own version.
     pub(crate) fn newest(&self, key: Key, at: OpId) -> (u64, Value) {
         let put = self
             .entries
@@ -84,13 +86,13 @@ impl Tree {
             .next_back()
             .map_or((0, None), |((_, v), value)| (*v, *value));
         match self.clears.range(..=at.version()).next_back() {
-            // Records of requests outlive a clear: a repeated request must still be known.
+            // Idempotency records survive a clear, so that a retried request is still recognised.
             Some(clear) if *clear > put.0 && key < REQUESTS => (*clear, None),
             _ => put,
         }
     }
 
-    /// What remains of an item.
+    /// Returns the writes of an item that are still in the tree.
     pub(crate) fn item(&self, op: OpId) -> Option<WriteSet> {
         let clear = self.clears.contains(&op.version());
         let of_item = self.entries.iter().filter(|((_, version), _)| *version == op.version());
@@ -98,7 +100,7 @@ impl Tree {
         (clear || !puts.is_empty()).then_some(WriteSet { clear, puts })
     }
 
-    /// Op ids in `(since, upto]` of which anything remains, ascending.
+    /// Returns the versions in `(since, upto]` that still have a write in the tree, in ascending order.
     pub(crate) fn between(&self, since: OpId, upto: OpId) -> BTreeSet<u64> {
         let within = |version: &u64| *version > since.version() && *version <= upto.version();
         self.entries
@@ -109,7 +111,8 @@ impl Tree {
             .collect()
     }
 
-    /// Drops history below `floor`, and the tombstones that are the newest there. Returns the highest tombstone dropped.
+    /// Purges the history below `floor`, and the tombstones that are the newest version at `floor`. Returns
+    /// the highest purged tombstone.
     pub(crate) fn collect(&mut self, floor: OpId) -> OpId {
         let mut highest = 0;
         let cleared = self.clears.range(..=floor.version()).next_back().copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The world: virtual time, the queue of what is to happen, the network between the nodes.
+//! The event loop of the core's simulation: virtual time, the event queue, and the network between the nodes.
 
 use kvorum_sync::{Config, Epoch, Input, Message, OpId, RecordId, StoreId};
 
@@ -12,12 +12,12 @@ use crate::queue::{Cuts, Queue};
 use crate::times::{Times, wall_ms};
 use crate::trace::Trace;
 
-/// Between two ticks of a process.
+/// The interval between two ticks of a process.
 const TICK_MICROS: u64 = 10_000;
-/// Between two looks of the control plane.
+/// The interval between two rounds of the control plane.
 pub(crate) const CONTROL_MICROS: u64 = 50_000;
 
-/// Something that is to happen.
+/// A scheduled event.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Arrives {
@@ -68,7 +68,7 @@ pub(crate) enum Event {
     },
 }
 
-/// Everything.
+/// The complete state of a simulation.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) now: u64,
@@ -84,7 +84,7 @@ pub(crate) struct World {
     pub(crate) dice: Dice,
     pub(crate) next_store: u64,
     pub(crate) events: u64,
-    /// A node at which the value that is being stored changes.
+    /// The node whose value is being corrupted in the current step, if any.
     pub(crate) flipping: Option<usize>,
     queue: Queue<Event>,
 }
@@ -140,7 +140,7 @@ impl World {
         self.at(self.now + micros, event);
     }
 
-    /// Lets happen what is next; false when it lies beyond `until`.
+    /// Processes the next event. Returns false if there is none at or before `until`.
     pub(crate) fn turn(&mut self, until: u64) -> bool {
         let Some((time, event)) = self.queue.next(until) else { return false };
         self.now = time;
@@ -156,7 +156,8 @@ impl World {
             Event::Synced { node, boot } => self.synced(node, boot),
             Event::Written { node, boot, upto } => self.written(node, boot, upto),
             Event::Peer { node, boot, store } => {
-                // What is so now: of several notices only the last one's truth counts.
+                // Report the link's current state, so that the last of several notifications is always
+                // correct.
                 let reachable = self.index_of(store).is_some_and(|peer| self.are_linked(node, peer));
                 let input = Input::Peer { store, reachable };
                 self.deliver(node, boot, Event::Peer { node, boot, store }, input);
@@ -200,7 +201,7 @@ impl World {
         }
     }
 
-    /// A process that is paused takes nothing: the event waits for it.
+    /// Returns whether the node is paused, in which case `event` is rescheduled for the end of the pause.
     pub(crate) fn is_paused(&mut self, node: usize, event: impl FnOnce() -> Event) -> bool {
         let until = self.nodes[node].paused_until;
         let paused = until > self.now;
@@ -216,7 +217,7 @@ impl World {
         }
     }
 
-    /// What a node's wall clock says, in milliseconds.
+    /// Returns the reading of a node's wall clock in milliseconds.
     pub(crate) fn wall_ms(&self, node: usize) -> u64 {
         let Node { store, clock_offset, .. } = self.nodes[node];
         wall_ms(self.plan.seed, store, self.now, (self.now + clock_offset) / 1000, self.plan.skew)
@@ -251,7 +252,8 @@ impl World {
         self.flipping = None;
     }
 
-    /// A follower computes the digest over what it is about to store, not over what it was told.
+    /// Recomputes the digest of a write from the values that the follower is about to store, instead of
+    /// trusting the leader's digest.
     fn as_stored(&mut self, node: usize, mut message: Message, payload: &Payload) -> Message {
         if let (Message::Write { item, .. }, Payload::Values(writes)) = (&mut message, payload) {
             self.ledger.item(item.op, writes);
@@ -289,8 +291,7 @@ impl World {
         }
     }
 
-    /// A leader reports to the control plane that it leads until that is known there, since a report may be
-    /// lost.
+    /// Repeats a leader's report until the control plane has received it, because a report may be lost.
     fn repeat_lead(&mut self, node: usize) {
         let Some(epoch) = self.nodes[node].leads() else { return };
         let (store, boot) = (self.nodes[node].store, self.nodes[node].boot);
@@ -319,7 +320,7 @@ impl World {
         self.nodes[peer].process.is_some() && !self.cuts.part(node, peer)
     }
 
-    /// Tells both ends of a pair whether they reach each other, after the time that noticing takes.
+    /// Notifies two nodes, after a detection delay, whether they can reach each other.
     pub(crate) fn tell_peers(&mut self, one: usize, other: usize) {
         for (node, peer) in [(one, other), (other, one)] {
             let reachable = self.are_linked(node, peer);
@@ -331,7 +332,7 @@ impl World {
         }
     }
 
-    /// Starts the process of a node over what its disk has.
+    /// Starts a node's process from the contents of its disk.
     pub(crate) fn start(&mut self, node: usize) {
         if self.nodes[node].process.is_some() {
             return;
@@ -342,7 +343,8 @@ impl World {
         self.trace.line(self.now, || format!("{store} starts (run {boot})"));
         let out = self.nodes[node].process.as_mut().map(|process| std::mem::take(&mut process.out));
         self.execute(node, out.unwrap_or_default(), &Payload::None);
-        // The last transfer may have brought items in part: nothing below is given out one by one.
+        // The last transfer may have brought incomplete items, so serve no single items from below the
+        // applied index.
         let image = &self.nodes[node].disk.live;
         let floor = image.floor.max(image.durable.applied.op);
         self.step(node, Input::GcWatermarks { floor, gc_floor: image.gc_floor }, &Payload::None);
@@ -366,13 +368,14 @@ impl World {
         }
     }
 
-    /// Stores of the nodes whose process runs and is not paused, and which run it is.
+    /// Returns the store id and boot number of each node whose process is running and not paused.
     pub(crate) fn alive(&self) -> Vec<(StoreId, u64)> {
         let up = self.nodes.iter().filter(|node| node.process.is_some() && node.paused_until <= self.now);
         up.map(|node| (node.store, node.boot)).collect()
     }
 
-    /// Whether everything that had to come has come: one leader, everybody at its end, all members as wanted, all clients done.
+    /// Returns a description of what has not converged yet, or `None` once there is a leader, every member
+    /// has applied its commit index, the member list is as desired, and all clients have finished.
     pub(crate) fn has_converged(&self) -> Option<String> {
         let leaders: Vec<&Node> = self.nodes.iter().filter(|node| node.leads().is_some()).collect();
         let highest: Option<&Node> =

@@ -1,4 +1,4 @@
-//! What all members must agree on.
+//! Checks of the properties that all members must agree on.
 
 use kvorum_sync::OpId;
 
@@ -8,14 +8,14 @@ use crate::plan::KEYS;
 use crate::tree::{Key, Value};
 
 impl World {
-    /// Commands are evaluated at times that fall only where a clock was wrong.
+    /// Checks that the time of a committed item decreases only if a clock was wrong.
     pub(super) fn committed(&mut self, op: OpId) {
         if let Some(wrong) = self.times.committed(op) {
             self.fail(|| wrong);
         }
     }
 
-    /// A member's applied index moved: if it may be read, it shows what every other one shows there.
+    /// Checks that a readable member shows the same data at applied index `op` as every other member.
     pub(super) fn see(&mut self, node: usize, op: OpId) {
         let Some(up) = &self.nodes[node].up else { return };
         let applied = up.member.applied();
@@ -28,7 +28,8 @@ impl World {
             self.fail(|| format!("history kept: {id} says that it can be read at {op}, and it can't"));
             return;
         };
-        // Nothing tells a collected tombstone from a key that was never written.
+        // A purged tombstone is indistinguishable from a key that was never written, so ignore the versions
+        // of absent keys.
         let shown =
             values.into_iter().map(|(version, value)| (value.map_or(0, |_| version), value)).collect();
         let seen = (applied.digest, shown);
@@ -39,7 +40,7 @@ impl World {
         }
     }
 
-    /// Whether everything that had to come has come.
+    /// Returns a description of what has not converged yet, or `None` if the group has converged.
     pub(super) fn has_converged(&mut self) -> Option<String> {
         let leader = (0..self.nodes.len()).max_by_key(|node| self.leads(*node))?;
         if self.leads(leader).is_none() {

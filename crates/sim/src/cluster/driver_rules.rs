@@ -1,15 +1,16 @@
-//! What a node owes its members.
+//! The rules that a node must follow when it drives a replica.
 
-/// The duties that a node under test does. Each can be left out, to show that its absence is noticed.
+/// The driver rules that the node under test follows. Each can be disabled, to show that the tests detect its
+/// absence.
 #[derive(Clone, Copy, Debug)]
 pub struct DriverRules {
-    /// Members hear that a record is durable when the log is synced.
+    /// A record is reported as durable only after the log is synced.
     pub syncs_before_durable: bool,
-    /// A leader's answers wait for the member's word that it leads still.
+    /// A leader's replies wait until the replica has confirmed that it is still the leader.
     pub waits_for_reads: bool,
-    /// A follower answers from the view that the leader named.
+    /// A follower reads at the version that the leader specified.
     pub reads_named_view: bool,
-    /// A leader whose store refused an item's batch says so to the member.
+    /// A leader notifies the replica when the store rejects the batch of an item.
     pub reports_lost_batch: bool,
 }
 

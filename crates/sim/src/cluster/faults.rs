@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Fault injection for the simulation of whole replicas.
 
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_replica::ReplicaInput;
@@ -25,7 +25,7 @@ impl World {
             Fault::Pause { node } => self.nodes[node].paused_until = until,
             Fault::Cut { from, to } if from != to => self.cut((from, to), until),
             Fault::Isolate { node } => {
-                // From the control plane, too, or not.
+                // Half of the time, also isolate the node from the control plane.
                 if self.dice.chance(0.5) {
                     self.nodes[node].unheard_until = until;
                 }
@@ -47,7 +47,8 @@ impl World {
                 (0..self.nodes.len())
                     .for_each(|node| self.step(node, ReplicaInput::StepDown(StepDown::Drain)));
             }
-            // Those that are after something else than the members' own work.
+            // Ignored: a cut from a node to itself, and bit flips, which are injected only in the simulation
+            // of the core.
             Fault::Cut { .. } | Fault::Flip { .. } => {}
             Fault::Nominate => self.plane.disturb(),
             Fault::Depose { restart } => self.depose(restart, until),
@@ -94,7 +95,7 @@ impl World {
         self.name_one_of(&others[..1], 500..timeout);
     }
 
-    /// Another store comes up in the place of one, on an empty device.
+    /// Replaces a node's store with a new one on an empty disk.
     fn wipe(&mut self, node: usize, until: u64) {
         let old = self.nodes[node].store_id;
         if !self.plane.may_lose(old) || self.nodes.len() < 3 || self.nodes[node].up.is_none() {

@@ -1,5 +1,6 @@
-//! Whole members: the shard's member of `kvorum-node` over the real engine on simulated disks, its messages as bytes, its jobs late; with the
-//! network, the faults and the clients of the plan. One seed is one run here, too.
+//! The simulation of whole replicas. It runs the `ShardReplica` that `kvorum-node` uses on the real storage
+//! engine and simulated disks, with encoded messages and delayed jobs. The network, faults and clients come
+//! from the plan, and as in the simulation of the core, a seed determines the run.
 
 mod check;
 mod driver_rules;
@@ -33,10 +34,10 @@ pub use driver_rules::DriverRules;
 const TICK_MICROS: u64 = 10_000;
 const CONTROL_MICROS: u64 = 50_000;
 const UPKEEP_MICROS: u64 = 60_000;
-/// Time to converge after faults stop.
+/// The time allowed for convergence after the faults stop.
 const PEACE_MICROS: u64 = 40_000_000;
 
-/// Something that is to happen. What belongs to a process names its run, and is void for another one.
+/// A scheduled event. Events for a process carry its boot number and are ignored after a restart.
 #[derive(Debug)]
 enum Event {
     Arrives { from: StoreId, to: StoreId, body: Bytes },
@@ -58,10 +59,10 @@ enum Event {
     Answers { client: u32, attempt: u64, reply: Reply },
 }
 
-/// What a view at an applied index showed: its digest, and every key's value.
+/// The digest and the value of every key that were observed at each applied index.
 type Seen = BTreeMap<OpId, (Digest, Vec<(u64, Value)>)>;
 
-/// Everything.
+/// The complete state of a simulation.
 struct World {
     now: u64,
     plan: Plan,
@@ -83,7 +84,7 @@ struct World {
     queue: Queue<Event>,
 }
 
-/// The plan of a seed.
+/// Returns the plan for `seed`.
 #[must_use]
 pub fn plan_of(seed: u64) -> Plan {
     let mut plan = match seed % 8 {
@@ -91,7 +92,8 @@ pub fn plan_of(seed: u64) -> Plan {
         3 => Plan::pivot(seed),
         _ => Plan::mixed(seed),
     };
-    // A clear takes the records of request ids, too: what was done before it is done again when it is tried again. So it is the one or the other.
+    // A clear also deletes the idempotency records, so a request from before the clear would be executed
+    // again when retried. A plan therefore uses either clears or request ids.
     let clears = seed.is_multiple_of(2);
     for deed in &mut plan.deeds {
         deed.request_id &= !clears;
@@ -102,7 +104,7 @@ pub fn plan_of(seed: u64) -> Plan {
     plan
 }
 
-/// The members' settings for a plan.
+/// Returns the replica settings for a plan.
 #[must_use]
 pub fn config_of(plan: &Plan) -> ReplicaConfig {
     ReplicaConfig {
@@ -114,13 +116,13 @@ pub fn config_of(plan: &Plan) -> ReplicaConfig {
     }
 }
 
-/// Runs a plan with sound members.
+/// Runs a plan with all rules enabled.
 #[must_use]
 pub fn run_plan(plan: &Plan, keep_lines: bool) -> Outcome {
     run_with(plan, config_of(plan), DriverRules::default(), keep_lines)
 }
 
-/// Runs a plan with other settings of the members, or nodes that don't do all that they owe them.
+/// Runs a plan with custom replica settings and driver rules.
 #[must_use]
 pub fn run_with(plan: &Plan, config: ReplicaConfig, driver_rules: DriverRules, keep_lines: bool) -> Outcome {
     let mut world = World::new(plan.clone(), config, driver_rules);
@@ -229,12 +231,13 @@ impl World {
         self.at(self.now + micros, event);
     }
 
-    /// What the monotonic clock of a node says.
+    /// Returns the reading of a node's monotonic clock.
     fn moment(&self, node: usize) -> Moment {
         Moment(1_000_000 + self.now * self.nodes[node].speed / 1000)
     }
 
-    /// What its wall clock says, in milliseconds. Where clocks differ, it is another one after each start.
+    /// Returns the reading of a node's wall clock in milliseconds. With clock skew, its offset changes at
+    /// every start.
     fn wall_ms(&self, node: usize) -> u64 {
         let Node { store_id, ahead_ms, skewed, .. } = self.nodes[node];
         wall_ms(self.plan.seed, store_id, self.now, self.moment(node).0 / 1000 + ahead_ms, skewed)
@@ -248,7 +251,8 @@ impl World {
         true
     }
 
-    /// The node whose process an event is for: events wait for one that is paused.
+    /// Returns the node whose process handles `event`, so that the event can be delayed while the node is
+    /// paused.
     fn node_of(&self, event: &Event) -> Option<usize> {
         match event {
             Event::Arrives { to, .. } => self.index_of(*to),

@@ -1,4 +1,4 @@
-//! A machine: a device, and on it a store with the shard's member.
+//! A simulated machine: a disk, and a process that runs a store with the shard's replica.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::times::GOOD_CLOCKS_MS;
 
 pub(super) const SHARD: ShardId = ShardId { namespace: 0, index: 0 };
 
-/// A process that runs.
+/// A running process.
 pub(super) struct RunningNode {
     pub(super) store: Store,
     rows: HardStates,
@@ -29,7 +29,7 @@ pub(super) struct RunningNode {
     pub(super) purges: bool,
     syncing: bool,
     pub(super) side: NodeSide,
-    /// When it last looked for what is to be repeated.
+    /// The time at which the node last checked for reports to repeat.
     pub(super) looked: u64,
     pub(super) requests: BTreeMap<Token, Request>,
     pub(super) tokens: u64,
@@ -43,11 +43,11 @@ pub(super) struct Node {
     pub(super) up: Option<RunningNode>,
     pub(super) paused_until: u64,
     pub(super) slow_until: u64,
-    /// The control plane hears nothing from it.
+    /// The time until which the node's heartbeats do not reach the control plane.
     pub(super) unheard_until: u64,
-    /// Of its monotonic clock, in thousandths.
+    /// The speed of the monotonic clock, in thousandths of the true speed.
     pub(super) speed: u64,
-    /// By how much its wall clock is ahead of that, in milliseconds.
+    /// How far the wall clock is ahead of the monotonic clock, in milliseconds.
     pub(super) ahead_ms: u64,
     pub(super) skewed: bool,
 }
@@ -93,7 +93,7 @@ impl World {
         }
     }
 
-    /// Starts the process over what its device holds; tries again later if the device does not let it.
+    /// Starts the process from the contents of its disk. If that fails, a restart is scheduled.
     pub(super) fn start(&mut self, node: usize) {
         if self.nodes[node].up.is_some() {
             return;
@@ -121,7 +121,7 @@ impl World {
     }
 
     fn open_member(&mut self, node: usize, store: Store, rows: HardStates) {
-        // What an earlier member wrote counts as durable for the next one: so it has to be.
+        // The replica treats everything that an earlier run wrote as durable, so sync it first.
         let synced = store.commit_at(store.visible(), Durability::Synced).wait();
         let parts = self.parts(node, &store, &rows);
         let (now, mut out) = (self.moment(node), Outbox::default());
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    /// The process dies, with the machine's power or without.
+    /// Kills the process, with a power failure if `power` is true, and schedules a restart at `until`.
     pub(super) fn crash(&mut self, node: usize, power: bool, until: u64) {
         let at = &mut self.nodes[node];
         let Some(up) = at.up.take() else { return };
@@ -203,8 +203,7 @@ impl World {
             return;
         }
         self.after(TICK_MICROS, Event::Tick { node, boot });
-        // The device's clock only moves with its operations, and a caller that should come again
-        // later waits by it.
+        // The simulated disk's clock otherwise advances only with I/O, but retry delays are measured by it.
         self.nodes[node].fs.pass(Duration::from_micros(TICK_MICROS));
         self.repeat_lead(node);
         let idle = self.nodes[node].up.as_ref().is_some_and(|up| up.member.is_idle());
@@ -213,7 +212,7 @@ impl World {
         }
     }
 
-    /// Floors rise, tables are flushed and compacted.
+    /// Raises the GC watermarks, and flushes or compacts tables.
     pub(super) fn upkeep(&mut self, node: usize, boot: u64) {
         let now = self.moment(node);
         if self.nodes[node].boot != boot {
@@ -225,7 +224,7 @@ impl World {
         let Some(up) = &mut self.nodes[node].up else { return };
         let mut out = Outbox::default();
         let kept = if collects { up.member.upkeep(now, history_micros, u64::MAX, &mut out) } else { Ok(()) };
-        // A device that is full lets nothing be written; the log says so to those who write.
+        // On a full disk these calls fail. Writers learn of that from the log.
         let flushed = if flushes { up.store.flush() } else { up.store.run_background().map(|_| ()) };
         let id = self.nodes[node].store_id;
         let errors: Vec<Error> = [kept.err(), flushed.err()].into_iter().flatten().collect();
@@ -233,7 +232,7 @@ impl World {
         for error in errors {
             self.trace.line(self.now, || format!("{id} upkeep: {error}"));
             if matches!(error, Error::Poisoned { .. }) {
-                // The store takes no writes until it is opened again: the process goes.
+                // A poisoned store accepts no writes until it is reopened, so restart the process.
                 let again = self.now + 50_000;
                 self.crash(node, false, again);
             }
@@ -250,7 +249,7 @@ impl World {
         self.step(node, ReplicaInput::JobDone(Box::new(done)));
     }
 
-    /// What was written is synced.
+    /// Syncs the log and reports the durable sequence to the replica.
     pub(super) fn synced(&mut self, node: usize, boot: u64) {
         if self.nodes[node].boot != boot {
             return;
@@ -271,7 +270,7 @@ impl World {
             Err(error) => {
                 let id = self.nodes[node].store_id;
                 self.trace.line(self.now, || format!("{id} can't sync: {error}"));
-                // The process ends: what it wrote and could not sync is lost.
+                // The process exits, and the writes that it could not sync are lost.
                 let again = self.now + 50_000;
                 self.crash(node, true, again);
             }
@@ -312,7 +311,7 @@ impl World {
             self.see(node, op);
         }
         if let Some(error) = out.halted {
-            // Opened again when the store writes again; until then it is as dead.
+            // A halted replica does nothing until it is reopened, so model it as a crash and restart.
             self.trace.line(self.now, || format!("{id} is halted: {error}"));
             let again = self.now + 50_000;
             self.crash(node, false, again);

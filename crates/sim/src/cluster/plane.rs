@@ -1,4 +1,5 @@
-//! Who names managers: a script that is quick and careless, or the planner that nodes run, with heartbeats that get lost.
+//! The simulated control plane, which nominates managers. It is either a script that nominates quickly and
+//! without precautions, or the real planner with lossy heartbeats.
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use crate::control::{Control, Report};
 use crate::plan::Plan;
 
 const BEAT_MICROS: u64 = 150_000;
-/// Between two looks of a node for what is to be repeated.
+/// The interval at which a node checks for reports to repeat.
 const LOOK_MICROS: u64 = 200_000;
 
 /// The control plane of a run.
@@ -22,16 +23,16 @@ pub(super) enum Plane {
 
 pub(super) struct Planned {
     harness: SimHarness,
-    /// The nodes that are to keep the shard.
+    /// The stores that should be the shard's members.
     stores: Vec<StoreId>,
-    /// The nomination that the run of a manager was told of last.
+    /// The epoch of the last nomination delivered, and the boot number of the manager that received it.
     nominated: Option<(Epoch, u64)>,
-    /// The learners likewise.
+    /// The last list of learners delivered, with the epoch and the manager's boot number.
     learners: Option<(Epoch, u64, Members)>,
 }
 
 impl Plane {
-    /// Every third seed has the planner.
+    /// Returns whether the plan uses the real planner, which is the case for every third seed.
     pub(super) fn is_planner(plan: &Plan) -> bool {
         plan.seed % 3 == 2
     }
@@ -46,7 +47,7 @@ impl Plane {
         }
     }
 
-    /// Whether members are still to be changed.
+    /// Returns whether a membership change is still outstanding.
     pub(super) fn is_changing(&self) -> bool {
         match self {
             Plane::Script(script) => script.next_step().is_some(),
@@ -61,12 +62,12 @@ impl Plane {
         }
     }
 
-    /// Whether a member may be lost for good now.
+    /// Returns whether `store` may be lost permanently now.
     pub(super) fn may_lose(&self, store: StoreId) -> bool {
         !self.is_changing() && self.stores().contains(&store)
     }
 
-    /// Another store takes the place of one.
+    /// Replaces the store `old` with `fresh` in the target member list.
     pub(super) fn lose(&mut self, old: StoreId, fresh: StoreId) {
         let stores = match self {
             Plane::Script(script) => &mut script.target,
@@ -75,7 +76,8 @@ impl Plane {
         stores.iter_mut().filter(|store| **store == old).for_each(|store| *store = fresh);
     }
 
-    /// Something happens to the control plane itself.
+    /// Disturbs the control plane: the script nominates a new manager, and the planner changes its own
+    /// leader.
     pub(super) fn disturb(&mut self) {
         match self {
             Plane::Script(script) => script.wanted = script.wanted.or(Some(script.register.epoch())),
@@ -85,7 +87,7 @@ impl Plane {
 }
 
 impl World {
-    /// A node starts.
+    /// Registers a starting node with the control plane, and returns the node's control-plane state.
     pub(super) fn enter(&mut self, node: usize) -> NodeSide {
         let store = self.nodes[node].store_id;
         if let Plane::Planner(planned) = &mut self.plane {
@@ -96,7 +98,7 @@ impl World {
         NodeSide::new(self.dice.any())
     }
 
-    /// A member noticed something.
+    /// Passes a replica's report to the control plane, and checks that each epoch has only one leader.
     pub(super) fn noticed(&mut self, node: usize, report: ControlReport) {
         let (store, boot, now) = (self.nodes[node].store_id, self.nodes[node].boot, self.now);
         if let ControlReport::Led { epoch } = report
@@ -129,7 +131,7 @@ impl World {
         }
     }
 
-    /// The script hears of a leader until it knows.
+    /// Repeats a leader's report to the script until the script has received it.
     pub(super) fn repeat_lead(&mut self, node: usize) {
         let (Plane::Script(script), Some(epoch)) = (&self.plane, self.leads(node)) else { return };
         let known = script.leader.is_some_and(|(led, _)| led >= epoch);
@@ -176,7 +178,7 @@ impl World {
         }
     }
 
-    /// What holds still is repeated.
+    /// Repeats the reports whose conditions still hold.
     fn look_around(&mut self, node: usize) {
         let now = self.now;
         let Plane::Planner(planned) = &self.plane else { return };
@@ -198,7 +200,7 @@ impl World {
         }
     }
 
-    /// The control plane looks after the shard.
+    /// Runs one round of the control plane's decisions for the shard.
     pub(super) fn control_turn(&mut self) {
         self.after(CONTROL_MICROS, Event::Control);
         match &mut self.plane {
@@ -210,7 +212,7 @@ impl World {
         }
     }
 
-    /// A manager hears of its nomination, and of its learners, once in each of its runs.
+    /// Delivers the nomination and the list of learners to the manager, once for each run of its process.
     fn tell_of_map(&mut self) {
         let Plane::Planner(planned) = &self.plane else { return };
         let Some((epoch, manager, membership)) = planned.harness.nomination() else { return };
@@ -277,7 +279,7 @@ impl World {
         self.nominate_after(members, alive, 500..20_000);
     }
 
-    /// The script names one of these nodes manager. The planner sees for itself.
+    /// Makes the script nominate one of `nodes`. Does nothing if the run uses the planner.
     pub(super) fn name_one_of(&mut self, nodes: &[usize], micros: Range<u64>) {
         let Plane::Script(script) = &self.plane else { return };
         let members = script.register.current().as_slice().to_vec();
@@ -293,7 +295,7 @@ impl World {
             format!("the control plane names {manager} manager of {epoch} with {:?}", membership.new)
         });
         let Some(node) = self.index_of(manager) else { return };
-        // One that is starting hears of it in its next run.
+        // A node that is down receives the nomination in its next run.
         let boot = self.nodes[node].boot + u64::from(self.nodes[node].up.is_none());
         let delay = self.dice.range(micros.start, micros.end);
         self.after(delay, Event::Input { node, boot, input: ReplicaInput::Nominate { epoch, membership } });

@@ -1,4 +1,5 @@
-//! How a node answers: as its runtime would, it evaluates against the member's tree and lets the member say when the answer may go out.
+//! Request handling in a simulated node. Like the real node, it evaluates a request on the replica's tree,
+//! and the replica decides when the reply may be sent.
 
 use kvorum_engine::{Attributes, Batch, Durability, PurgeKeys, View};
 use kvorum_replica::{Done, Draft, Outbox, PURGE_KEYS, ReplicaInput, ReplicaRole, WriteSet, key_hash};
@@ -25,7 +26,8 @@ fn collection_key(kind: u8, key: Key, value: Value) -> Vec<u8> {
 /// Read in place of a value whose element is missing. No client writes it, so the checkers reject it.
 const LOST_ELEMENT: u64 = u64::MAX;
 
-/// The version and value of a key in a view of the member's tree. `None` if the store cannot be read.
+/// Returns the version and value of `key` as of `at` in the replica's tree, or `None` if the store cannot be
+/// read.
 pub(super) fn look(up: &RunningNode, key: Key, at: OpId) -> Option<(u64, Value)> {
     let get = |key: &[u8]| up.member.tree().get(key, &View::at(at.version())).ok();
     let Some(found) = get(&name(key))? else { return Some((0, None)) };
@@ -64,7 +66,7 @@ impl World {
         self.after(delay, Event::Answers { client: request.client, attempt: request.attempt, reply });
     }
 
-    /// A client's request arrives.
+    /// Handles a client's request.
     pub(super) fn asks(&mut self, node: usize, request: Request) {
         let Some(up) = &mut self.nodes[node].up else {
             self.answer(&request, Reply::Refused { leader: None });
@@ -83,7 +85,7 @@ impl World {
                 up.requests.insert(token, request);
                 self.step(node, ReplicaInput::FollowerRead { token, what, labelled: mode == Mode::Labelled });
             }
-            // Plans of whole members have no list.
+            // The plans for whole replicas contain no list operations.
             Asks::Push(_) | Asks::Pop => self.answer(&request, refused),
             _ if !up.member.leads() => {
                 if !self.passes_on(node, &request) {
@@ -95,7 +97,8 @@ impl World {
         }
     }
 
-    /// A read that comes to a follower goes on to the leader, with the follower's word for it.
+    /// Forwards a read from a follower to the leader, with the follower's confirmation. Returns whether it
+    /// was forwarded.
     fn passes_on(&mut self, node: usize, request: &Request) -> bool {
         let Some(up) = self.nodes[node].up.as_ref().filter(|_| request.may_be_passed_on()) else {
             return false;
@@ -125,7 +128,7 @@ impl World {
         reply
     }
 
-    /// Pending items that an answer rests on, which saw this version.
+    /// Returns the pending items that a reply depends on if it observed `version`.
     fn rests(up: &RunningNode, version: u64) -> Vec<OpId> {
         let seen = Some(version).filter(|version| *version > 0 && up.member.is_pending(*version));
         seen.map(OpId::from_version).into_iter().chain(up.member.pending_clear()).collect()
@@ -146,7 +149,8 @@ impl World {
         self.wait(node, token, (request, reply), &rests);
     }
 
-    /// A reply without effects waits for what it saw.
+    /// Holds a reply without effects until the replica confirms it and the items that it observed are
+    /// committed.
     fn wait(&mut self, node: usize, token: Token, (mut request, reply): (Request, Reply), rests: &[OpId]) {
         if !self.driver_rules.waits_for_reads {
             self.answer(&request, reply);
@@ -231,7 +235,7 @@ impl World {
         self.execute(node, out);
     }
 
-    /// The member says what becomes of a request.
+    /// Sends the reply for a request that the replica has completed.
     pub(super) fn done(&mut self, node: usize, token: Token, done: Done) {
         self.trace.note(self.now, &format!("{token:?} {done:?}"));
         let Some(up) = &mut self.nodes[node].up else { return };
@@ -259,7 +263,7 @@ impl World {
     }
 }
 
-/// The answer of a follower's read, if it may be given here.
+/// Returns the reply to a follower read, or `None` if it cannot be served locally.
 fn read_here(up: &RunningNode, key: Key, labelled: bool, at: OpId, state: KeyState) -> Option<Reply> {
     if labelled && state.pending != OpId::ZERO {
         return Some(Reply::Labelled);

@@ -1,4 +1,4 @@
-//! Ledgers: each key is written once, and what was acknowledged must be there at the end.
+//! Ledger clients, which write each key once. Every acknowledged write must be present at the end.
 
 use super::resp::{Reply, RequestOutcome};
 use super::state::Torture;
@@ -28,7 +28,7 @@ pub(super) fn run(torture: &Torture, number: usize) {
     torture.with_tally(|tally| tally.ledger.append(&mut written));
 }
 
-/// Acknowledged keys that are not there, or have another value.
+/// Returns the acknowledged keys that are missing or have a different value.
 pub(super) fn missing(torture: &Torture, deadline: u64) -> Result<Vec<String>, String> {
     let ledger = torture.with_tally(|tally| std::mem::take(&mut tally.ledger));
     let mut missing = Vec::new();

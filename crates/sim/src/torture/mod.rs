@@ -1,9 +1,10 @@
-//! Torture of a running cluster: clients of real nodes, while another program kills, stops and
+//! A torture test for a running cluster: clients access real nodes while another program kills, stops and
 //! isolates them.
 //!
-//! Three kinds of clients run side by side. **Registers** read, write and write conditionally few keys together; their history must be
-//! linearizable. **Ledgers** write each key once; what was acknowledged must be there at the end. **Probes** write one key each, over and over:
-//! the longest time between two of its acknowledged writes is how long writes stood still.
+//! Three kinds of clients run concurrently. **Registers** share a few keys, which they read, write and write
+//! conditionally; their history must be linearizable. **Ledgers** write each key once; every acknowledged
+//! write must be present at the end. **Probes** each write one key repeatedly; the longest time between two
+//! acknowledged writes measures how long writes were unavailable.
 
 mod ledger;
 mod probe;
@@ -23,10 +24,10 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use time::Stop;
 
-/// Tortures the nodes, waits until they answer again, and judges.
+/// Runs the clients against the nodes, waits until the nodes respond again, and checks the results.
 ///
 /// # Errors
-/// A cluster that does not answer within [`Settings::settle`]: what it was asked and what came.
+/// Returns a description of the failed request if the cluster does not respond within [`Settings::settle`].
 pub fn run(settings: Settings) -> Result<Report, String> {
     let torture = Torture {
         watch: time::Watch::start(),

@@ -1,4 +1,4 @@
-//! Probes: how long writes are unavailable.
+//! Probe clients, which measure how long writes are unavailable.
 
 use super::resp::RequestOutcome;
 use super::state::{Gap, Torture};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const BETWEEN: Duration = Duration::from_millis(20);
 
-/// Shorter ones are no news.
+/// The shortest gap between writes that is reported.
 const GAP_MICROS_MIN: u64 = 300_000;
 
 pub(super) fn run(torture: &Torture, number: usize) {
@@ -23,13 +23,13 @@ pub(super) fn run(torture: &Torture, number: usize) {
         torture.count(&fate);
         if let RequestOutcome::Answered(_) = fate {
             let now = torture.watch.now();
-            // Before the first one the cluster may still be coming up.
+            // Ignore the time before the first successful write, because the cluster may still be starting.
             if let Some(before) = last.replace(now).filter(|before| now - before >= GAP_MICROS_MIN) {
                 gaps.push(Gap { probe: number, from: before, micros: now - before });
             }
         }
     }
-    // One that never ended is one all the same.
+    // Also count a gap that has not ended when the run stops.
     let now = torture.watch.now();
     let from = last.unwrap_or(0);
     if now - from >= GAP_MICROS_MIN {

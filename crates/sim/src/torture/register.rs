@@ -1,4 +1,4 @@
-//! Registers: few keys, many clients, a history that must be linearizable.
+//! Register clients, which share a few keys and whose history must be linearizable.
 
 use super::resp::{Client, Reply, RequestOutcome};
 use super::state::Torture;
@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Operations of the registers on one key before the next one takes its place: the search for an order stays small.
+/// The average number of operations on a key before a new key replaces it. This keeps the linearizability
+/// search small.
 const OPERATIONS_PER_KEY: u64 = 250;
-/// Between two operations of one client.
+/// The pause between two operations of one client.
 const BETWEEN: Duration = Duration::from_millis(2);
-/// Behind one that failed.
+/// The pause after a failed operation.
 const AFTER_FAILURE: Duration = Duration::from_millis(30);
 
 fn name(torture: &Torture, key: u32) -> String {
@@ -53,7 +54,7 @@ pub(super) fn run(torture: &Torture, number: usize, mut dice: Dice) {
     torture.with_tally(|tally| tally.history.append(&mut history));
 }
 
-/// One operation; `None` if it surely did not happen.
+/// Performs one operation. Returns `None` if it definitely did not take effect.
 fn operation(
     torture: &Torture,
     client: &mut Client,
@@ -83,7 +84,8 @@ fn operation(
     Some(Operation { client: number as u32, key, call, end, asked, told })
 }
 
-/// What a reply says of the key; `None` for one that makes no sense here, which the next read will tell.
+/// Interprets a reply. Returns `None` for an unexpected reply; the next read then reveals the state of the
+/// key.
 fn told(asked: Asked, reply: &Reply) -> Option<Told> {
     match (asked, reply) {
         (Asked::Read, Reply::Array(parts)) => {

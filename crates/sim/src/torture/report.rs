@@ -1,4 +1,4 @@
-//! What a torture found.
+//! The report of a torture run.
 
 use super::state::{Gap, Tally};
 use crate::linear::Verdict;
@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Lost keys that are named one by one.
+/// The maximum number of lost keys that are listed individually.
 const NAMED_MAX: usize = 10;
 
-/// What a torture found.
+/// The results of a torture run.
 #[derive(Clone, Debug)]
 pub struct Report {
     begun_unix_ms: u64,
@@ -38,13 +38,14 @@ impl Report {
         }
     }
 
-    /// Whether the history is linearizable and everything acknowledged is there. A history too large to search is no proof of anything.
+    /// Returns whether the history is linearizable and no acknowledged write was lost. A history that is too
+    /// large to search counts as a failure, because it proves nothing.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.verdict == Verdict::Linearizable && self.lost.is_empty()
     }
 
-    /// The longest time for which writes of one key stood still.
+    /// Returns the longest time for which writes to one key were unavailable.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
         Duration::from_micros(self.gaps.iter().map(|gap| gap.micros).max().unwrap_or(0))

@@ -1,4 +1,5 @@
-//! A RESP2 client that distinguishes what surely did not happen from what may have happened.
+//! A RESP2 client that distinguishes requests that were definitely not executed from those that may have
+//! been.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 /// The longest bulk string that is read; the values written here are short.
 const BULK_BYTES_MAX: usize = 1 << 20;
-/// The longest array.
+/// The longest array that is read.
 const ARRAY_MAX: usize = 1024;
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
 
@@ -22,7 +23,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// The number that a bulk string or an integer says.
+    /// Returns the non-negative number in an integer or bulk string reply.
     pub(crate) fn number(&self) -> Option<u64> {
         match self {
             Reply::Integer(number) => u64::try_from(*number).ok(),
@@ -32,18 +33,18 @@ impl Reply {
     }
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
-    /// It was answered.
+    /// The node replied.
     Answered(Reply),
-    /// It was surely not executed, and why.
+    /// The request was definitely not executed, for the given reason.
     Refused(String),
-    /// It may have been executed, now or later.
+    /// The request may have been executed, or may still be executed later.
     Unknown(String),
 }
 
-/// A connection to one of several nodes; changes to the next one when one fails.
+/// A connection to one of several nodes, which switches to the next node after a failure.
 pub(crate) struct Client {
     nodes: Vec<SocketAddr>,
     at: usize,
@@ -52,12 +53,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A client whose first node is `nodes[first % nodes.len()]`.
+    /// Creates a client whose first node is `nodes[first % nodes.len()]`.
     pub(crate) fn new(nodes: &[SocketAddr], first: usize, timeout: Duration) -> Client {
         Client { nodes: nodes.to_vec(), at: first, timeout, open: None }
     }
 
-    /// Sends a request and waits for its answer. After anything but an answer the next request goes to the next node.
+    /// Sends a request and waits for its reply. After any outcome other than `Answered`, the next request
+    /// goes to the next node.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> RequestOutcome {
         let fate = self.attempt(words);
         match &fate {
@@ -171,7 +173,8 @@ mod tests {
         }
     }
 
-    /// A node that answers each request of each connection with the next of `answers`; an empty one closes the connection.
+    /// Starts a mock node that replies to each request, on any connection, with the next of `answers`. An
+    /// empty answer closes the connection.
     fn serve(answers: Vec<&'static [u8]>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! What the clients of a run share, and what they bring home.
+//! The settings and shared state of a torture run, and the results that its clients collect.
 
 use super::resp::{Client, RequestOutcome};
 use super::time::{Stop, Watch};
@@ -9,44 +9,44 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// What to do to whom.
+/// The settings of a torture run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The nodes' RESP addresses.
     pub nodes: Vec<SocketAddr>,
     /// How long clients write.
     pub time: Duration,
-    /// How long the cluster may take, once the time is over, to answer every last question.
+    /// How long the cluster may take, after the clients have stopped, to serve the final verification reads.
     pub settle: Duration,
     /// How long one request may take.
     pub timeout: Duration,
-    /// Clients of each kind: registers, ledgers, probes.
+    /// The number of clients of each kind: registers, ledgers, probes.
     pub clients: [usize; 3],
-    /// Keys that registers use at one time.
+    /// The number of keys that the register clients use at a time.
     pub keys: u64,
-    /// Where dice begin.
+    /// The seed of the random number generator.
     pub seed: u64,
-    /// Names the run: no key of another run is touched.
+    /// The name of the run. It prefixes all keys, so that no key of another run is touched.
     pub run: String,
 }
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 pub(super) struct Torture {
     pub(super) settings: Settings,
     pub(super) watch: Watch,
     pub(super) stop: Stop,
-    /// The next value: no two writes of registers write the same.
+    /// The next value to write, so that every register write is unique.
     pub(super) value: AtomicU64,
-    /// Operations of registers begun.
+    /// The number of register operations started.
     pub(super) begun: AtomicU64,
     pub(super) tally: Mutex<Tally>,
 }
 
-/// What clients bring home.
+/// The results that the clients collect.
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) history: Vec<Operation>,
-    /// Requests that were not answered as asked, by their code or cause.
+    /// The number of failed requests for each error code or cause.
     pub(super) failures: BTreeMap<String, u64>,
     pub(super) acknowledged: u64,
     /// Keys and values of acknowledged ledger writes.
@@ -63,7 +63,7 @@ impl Torture {
         change(&mut self.tally.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// Counts what is no answer.
+    /// Counts a request as acknowledged, refused or unknown.
     pub(super) fn count(&self, fate: &RequestOutcome) {
         self.with_tally(|tally| match fate {
             RequestOutcome::Answered(_) => tally.acknowledged += 1,

@@ -1,12 +1,12 @@
-//! Time of a torture: it is real, so this is the one place that asks for it.
+//! The clock of a torture run. It uses real time, which is read only in this module.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Microseconds since the torture began.
+/// A clock that counts the microseconds since the start of the run.
 pub(super) struct Watch {
     begun: Instant,
-    /// The wall-clock time of the start: programs that inject faults relate them to gaps by it.
+    /// The wall-clock time of the start, with which a fault injector can match its faults to the gaps.
     begun_unix_ms: u64,
 }
 
@@ -26,14 +26,14 @@ impl Watch {
     }
 }
 
-/// Tells all clients that the time is over.
+/// A signal that notifies all clients that the run is over.
 #[derive(Default)]
 pub(super) struct Stop {
     over: Mutex<bool>,
     changed: Condvar,
 }
 
-/// Whether to go on.
+/// Whether a client should continue after a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pause {
     GoOn,
@@ -41,7 +41,7 @@ pub(super) enum Pause {
 }
 
 impl Stop {
-    /// Waits for the time and then says that it is over.
+    /// Waits for `time`, then signals that the run is over.
     pub(super) fn after(&self, time: Duration) {
         let over = self.over.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.changed.wait_timeout_while(over, time, |over| !*over);
@@ -51,7 +51,7 @@ impl Stop {
         self.changed.notify_all();
     }
 
-    /// Lets some time pass, less if the whole time is over.
+    /// Sleeps for `time`, or until the run is over if that is sooner.
     pub(super) fn pause(&self, time: Duration) -> Pause {
         let over = self.over.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.changed.wait_timeout_while(over, time, |over| !*over);
