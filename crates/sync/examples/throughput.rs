@@ -1,4 +1,5 @@
-//! Items per second through propose → two followers' acknowledgements → commit, three members on one core, the core alone.
+//! Measures the items per second that the replication core, without I/O, takes from proposal through two
+//! followers' acknowledgements to commit. All three members run on one CPU core.
 //!
 //! `cargo run --release -p kvorum-sync --example throughput [items]`
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
@@ -11,7 +12,7 @@ use kvorum_sync::{
     RecordId, Replica, ShortList, StoreId, Token,
 };
 
-/// Items proposed before the network and the disks get their turn.
+/// The number of items proposed before messages are delivered and records become durable.
 const BATCH: u64 = 64;
 
 struct Group {
@@ -69,7 +70,7 @@ impl Group {
     }
 }
 
-/// Nanoseconds that this process has spent on a processor: neighbours on the machine do not count.
+/// Returns the CPU time of this process in nanoseconds, which excludes the time used by other processes.
 fn cpu_nanos() -> Option<u64> {
     std::fs::read_to_string("/proc/self/schedstat").ok()?.split_whitespace().next()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! What clients wrote, and what they were told.
+//! A test client that records its writes and their outcomes, and checks the replicas against them.
 
 use super::node::{Shown, element_of};
 use kvorum_engine::{Attributes, PurgeKeys};
@@ -33,12 +33,12 @@ pub(crate) struct Client {
     tokens: u64,
     items: BTreeMap<OpId, Proposed>,
     by_token: HashMap<Token, (StoreId, Option<OpId>)>,
-    /// The length of some of the values, in bytes.
+    /// The length in bytes of occasional large values, or 0 for none.
     pub(crate) large: usize,
 }
 
 impl Client {
-    /// Something to write, to be proposed at a leader.
+    /// Generates a random write to be proposed at `leader`.
     pub(crate) fn draw(&mut self, dice: &mut fastrand::Rng, leader: StoreId) -> (Token, Written, WriteSet) {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -73,7 +73,7 @@ impl Client {
         (token, written, writes)
     }
 
-    /// Something that was written before there was a group.
+    /// Records a write that was made in standalone mode, before the group existed.
     pub(crate) fn wrote_alone(&mut self, op: OpId, key: &[u8], value: &[u8]) {
         let written = Written { clear: false, keys: BTreeMap::from([(key.to_vec(), Some(value.to_vec()))]) };
         self.items.insert(op, Proposed { written, fate: Fate::Committed, leader: StoreId(0) });
@@ -97,7 +97,7 @@ impl Client {
         };
     }
 
-    /// A process died: the outcome of what waits there will never be known.
+    /// Marks the writes that were waiting at a crashed `leader` as having an unknown outcome.
     pub(crate) fn lose(&mut self, leader: StoreId) {
         let lost = self.items.values_mut().filter(|item| item.leader == leader && item.fate == Fate::Waits);
         lost.for_each(|item| item.fate = Fate::Unknown);
@@ -108,7 +108,7 @@ impl Client {
         self.items.values().all(|item| item.fate != Fate::Waits)
     }
 
-    /// Who wrote a key, and what came of it.
+    /// Describes the items that wrote `key` and their outcomes, for failure messages.
     pub(crate) fn writers(&self, key: &[u8]) -> String {
         let writes = |written: &Written| written.clear || written.keys.contains_key(key);
         let of = |(op, item): (&OpId, &Proposed)| {
@@ -120,8 +120,8 @@ impl Client {
         format!("{}{}", key.escape_ascii(), lines.concat())
     }
 
-    /// Nothing that was acknowledged is lost, nothing that was cancelled is there, and nothing is
-    /// there that no client wrote.
+    /// Asserts that `shown` contains every acknowledged write, no cancelled write, and nothing that no client
+    /// wrote.
     pub(crate) fn check(&self, shown: &Shown) {
         let found: BTreeMap<&[u8], (u64, &[u8])> =
             shown.iter().map(|(key, version, value)| (&key[..], (*version, &value[..]))).collect();
@@ -140,7 +140,8 @@ impl Client {
         }
         for (key, op) in newest {
             let deleted = self.items[&op].written.keys[key].is_none() || op < cleared;
-            // What later items of unknown fate did is seen by its version.
+            // A later item with an unknown outcome may have deleted the key. If it wrote a value instead, the
+            // version shows that.
             let unknown_later = self.items.range(op..).skip(1).any(|(_, item)| {
                 item.fate == Fate::Unknown && (item.written.clear || item.written.keys.contains_key(key))
             });

@@ -1,4 +1,4 @@
-//! One trouble at a time.
+//! Directed tests, each for one specific scenario.
 
 use super::client::Client;
 use super::group::Group;
@@ -16,8 +16,8 @@ fn epoch(number: u32) -> Epoch {
     Epoch::new(number).unwrap()
 }
 
-/// Items of the stream had moved applied index and GC watermark past a piece of a transfer. The
-/// store refused the piece, and the replica stopped.
+/// Regression: streamed items had moved the applied index and the GC watermark past a piece of a transfer.
+/// The store rejected the piece, and the replica halted.
 #[test]
 fn a_shard_that_was_written_in_standalone_mode_becomes_replicated() {
     for seed in seeds(12) {
@@ -57,13 +57,14 @@ fn a_shard_that_was_written_in_standalone_mode_becomes_replicated() {
     }
 }
 
-/// A leader with more memory accepts what is more than the other stores write by themselves. Refused there it once stopped a member for good: as an item,
-/// in the basis of the next epoch, in a piece for a member that was away.
+/// Regression: a leader with more memory can accept a batch that is larger than the other stores' limit.
+/// Rejecting it halted a member permanently, whether it arrived as an item, in the basis of the next epoch,
+/// or in a catch-up piece.
 #[test]
 fn what_a_leader_accepted_is_taken_whatever_memory_the_others_have() {
     for seed in seeds(4) {
         let mut group = Group::new(seed);
-        // The stores take a batch of 1 MiB.
+        // Exceed the stores' batch limit of 1 MiB.
         group.client.large = 1_300_000;
         for turn in 0..2400 {
             group.turn();
@@ -106,7 +107,7 @@ fn a_member_that_holds_something_else_is_found_and_starts_over() {
     }
 }
 
-/// Steps a member of a group of one until it leads.
+/// Starts the only member of a group and steps it until it is the leader.
 fn lead(node: &mut Node) {
     let mut out = Outbox::default();
     node.start(1, 7, &mut out);
@@ -153,7 +154,8 @@ fn a_replica_halts_when_the_store_refuses_a_record() {
     lead_again(&mut node);
 }
 
-/// What the others ask of it is a record of the member's own: it must not go on as if it had kept its promise.
+/// A promise is one of the replica's own records. If it cannot be stored, the replica must not continue as if
+/// it had been.
 #[test]
 fn a_replica_halts_when_the_store_refuses_its_promise() {
     let mut node = Node::new(StoreId(5), 3);
@@ -171,7 +173,8 @@ fn a_replica_halts_when_the_store_refuses_its_promise() {
     assert!(out.halted.is_some() && out.sends.is_empty());
 }
 
-/// The node that cuts a shard for a backup may die before it does: writers must not wait for it.
+/// The node that pauses a shard for a backup may crash before it resumes the shard, and writers must not wait
+/// for it forever.
 #[test]
 fn a_pause_ends_at_its_deadline() {
     let mut node = Node::new(StoreId(5), 3);
@@ -188,7 +191,7 @@ fn a_pause_ends_at_its_deadline() {
     assert!(!member.resume(Moment(100), &mut out), "it may have taken writes since");
 }
 
-/// After a restart over the same disk.
+/// Restarts the node on the same disk and makes it the leader of a new epoch.
 fn lead_again(node: &mut Node) {
     let mut out = Outbox::default();
     node.start(20, 8, &mut out);
@@ -205,7 +208,7 @@ fn lead_again(node: &mut Node) {
     assert!(process.member.leads());
 }
 
-/// Writes something at the leader; answers its op id.
+/// Writes at the leader, and returns the op id of the first item written.
 fn write_one(group: &mut Group) -> OpId {
     loop {
         let next = group.leading().and_then(|at| group.nodes[at].member().unwrap().next_op());
@@ -251,8 +254,8 @@ fn holders_of_an_item_are_reported_once_there_are_enough_or_at_the_deadline() {
     }
 }
 
-/// A reopened replica had lost its GC watermark. After a late message it sent files for a target
-/// below it, and the receiver lacked values although its digest was right.
+/// Regression: a reopened replica had lost its GC watermark. In response to a late message, it sent files for
+/// a target below the watermark, and the receiver lacked values although its digest was correct.
 #[test]
 fn a_member_that_was_opened_again_serves_nothing_whose_history_it_cut_before() {
     let mut node = Node::new(StoreId(5), 4);
@@ -278,7 +281,8 @@ fn a_member_that_was_opened_again_serves_nothing_whose_history_it_cut_before() {
     let mut out = Outbox::default();
     node.start(50_000_000, 8, &mut out);
     let process = node.process.as_mut().unwrap();
-    // Below what the tree shows by now, and from before what it knows of deletions: as files, if at all.
+    // The target is below the tree's history floor and the start is below its tombstone floor, so only a file
+    // transfer could serve this.
     let want = Want::Final { since: OpId::ZERO, upto: OpId::new(epoch(1), 20), doubtful: Vec::new() };
     let transfer = TransferId { nonce: 1, number: 1 };
     let fetch = Fetch { transfer, epoch: epoch(1), want, next: 0, credit: 4, cursor: [].into() };
@@ -289,7 +293,7 @@ fn a_member_that_was_opened_again_serves_nothing_whose_history_it_cut_before() {
     assert!(out.jobs.is_empty());
 }
 
-/// The data of a shard that had moved to other nodes stayed on the disk.
+/// Regression: the data of a shard that had moved to other nodes stayed on the disk.
 #[test]
 fn a_removed_replica_leaves_no_data_and_may_come_back() {
     for seed in seeds(6) {
@@ -341,8 +345,8 @@ fn a_removed_replica_leaves_no_data_and_may_come_back() {
     }
 }
 
-/// Reads that waited at a replica that halted or was closed got no answer until the request's
-/// timeout.
+/// Regression: reads that were waiting at a replica that halted or was closed got no reply until the request
+/// timed out.
 #[test]
 fn a_read_that_waits_when_the_member_halts_is_answered() {
     let mut node = Node::new(StoreId(5), 3);

@@ -1,4 +1,5 @@
-//! Three members over three simulated machines, a network that loses, repeats and overtakes, and a control plane of a few lines. All from one seed.
+//! A test group: three members on simulated machines, a network that loses, duplicates and reorders messages,
+//! and a minimal control plane. A seed determines the whole run.
 
 use super::client::Client;
 use super::node::{Node, SHARD};
@@ -10,7 +11,7 @@ use kvorum_sync::{
 };
 use std::collections::BTreeMap;
 
-/// What a run met, so that a test can tell that it met anything at all.
+/// Counts of the situations that a run encountered, so that a test can check that it exercised them.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Met {
     pub(crate) items: usize,
@@ -31,14 +32,14 @@ pub(crate) struct Group {
     pub(crate) client: Client,
     pub(crate) met: Met,
     pub(crate) healed: bool,
-    /// What goes to this member is not what the leader wrote, once.
+    /// The member whose next `Write` message gets a corrupted payload.
     pub(crate) spoils: Option<StoreId>,
-    /// By the moment of arrival.
+    /// The messages in flight, ordered by arrival time.
     packets: BTreeMap<(u64, u64), (StoreId, StoreId, Bytes)>,
     drawn: u64,
     register: Register,
     pub(crate) target: Vec<StoreId>,
-    /// Answers to questions about which replicas hold an item.
+    /// The results of `watch` requests: the replicas that store each item.
     pub(crate) held: Vec<(Token, Holders)>,
     leader: Option<(Epoch, StoreId)>,
     wanted: Option<Epoch>,
@@ -51,7 +52,7 @@ impl Group {
         Group::of(seed, nodes, 3, Client::default())
     }
 
-    /// A group of the first ones of some machines, which the others are to join.
+    /// Creates a group whose members are the first `members` of `nodes`. The other nodes join later.
     pub(crate) fn of(seed: u64, nodes: Vec<Node>, members: usize, client: Client) -> Group {
         let ids: Vec<StoreId> = nodes.iter().map(|node| node.id).collect();
         let mut group = Group {
@@ -115,7 +116,8 @@ impl Group {
         }
     }
 
-    /// A disk is lost: the machine comes back as another store, which takes the old one's place once it is caught up.
+    /// Simulates a lost disk. The machine returns as a new store, which replaces the old member once it has
+    /// caught up.
     pub(crate) fn wipe(&mut self, at: usize) {
         let old = self.nodes[at].id;
         self.crash(at, true, 0);
@@ -224,7 +226,7 @@ impl Group {
         }
     }
 
-    /// One moment passes.
+    /// Advances the simulation by one short time step.
     pub(crate) fn turn(&mut self) {
         self.now += self.dice.u64(50..400);
         while let Some(entry) = self.packets.first_entry().filter(|entry| entry.key().0 <= self.now) {
@@ -265,8 +267,8 @@ impl Group {
             inputs.push(ReplicaInput::Durable(process.sync()));
         }
         if works && let Some(job) = process.jobs.pop_front() {
-            // A job may wait for capacity in the write buffers, which the store's own threads would
-            // make meanwhile.
+            // A job may wait for room in the write buffers. Do the work that the store's background threads
+            // would do to free it.
             while self.client.large > 0 && process.store.run_background().unwrap() {}
             inputs.push(ReplicaInput::JobDone(Box::new(job.run(&process.store))));
         }
@@ -331,7 +333,7 @@ impl Group {
         self.wanted = self.wanted.max(Some(self.register.epoch()));
     }
 
-    /// The client writes at the leader: a few items in one batch.
+    /// Proposes a few items at the leader, in one batch.
     pub(crate) fn write(&mut self) {
         let Some(at) = self.leading() else { return };
         let leader = self.nodes[at].id;
@@ -355,7 +357,8 @@ impl Group {
         self.carry_out(at, out);
     }
 
-    /// Asks the leader which replicas hold an item, once enough do, or at a deadline.
+    /// Asks the leader to report the replicas that store `op`, once the leader and `others` other members do,
+    /// or at `until`.
     pub(crate) fn watch(&mut self, token: Token, op: OpId, others: usize, until: u64) {
         let at = self.leading().unwrap();
         let mut out = Outbox::default();
@@ -365,7 +368,7 @@ impl Group {
         self.carry_out(at, out);
     }
 
-    /// Whether all members hold the same, and nothing is in flight.
+    /// Returns whether all members have applied the leader's commit index and nothing is in flight.
     pub(crate) fn is_settled(&self) -> bool {
         let Some(leading) = self.leading().and_then(|at| self.nodes[at].member()) else { return false };
         let commit_index = leading.commit_index();

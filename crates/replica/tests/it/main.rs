@@ -13,10 +13,10 @@ mod node;
 use group::{Group, Met};
 use node::Shown;
 
-/// Seeds of an ordinary run. They are enough to meet every kind of transfer.
+/// The default number of seeds, which is enough to exercise every kind of transfer.
 const SEEDS: u64 = 24;
 
-/// Turns with faults, and at most so many until all is well.
+/// The number of turns with faults. The group must then converge within `TURNS_TO_HEAL_MAX` turns.
 const TURNS: usize = 2500;
 const TURNS_TO_HEAL_MAX: usize = 60_000;
 
@@ -28,14 +28,15 @@ fn seeds(default: u64) -> Vec<u64> {
     }
 }
 
-/// How a run goes wrong.
+/// The fault rates of a run.
 #[derive(Clone, Copy)]
 struct Faults {
-    /// One in so many turns.
+    /// The average number of turns between crashes. The next two fields do the same for leader changes and
+    /// wiped disks.
     crash: u32,
     unsettle: u32,
     wipe: u32,
-    /// Microseconds.
+    /// The maximum downtime after a crash, in microseconds.
     down_max: u64,
 }
 
@@ -55,7 +56,7 @@ fn run(seed: u64, faults: Faults) -> Met {
         if group.dice.u32(..faults.unsettle) == 0 {
             group.unsettle();
         }
-        // Only one place at a time is empty: more would be more than a group of three survives.
+        // Wipe only one member at a time, because a group of three cannot survive more.
         if faults.wipe > 0 && group.dice.u32(..faults.wipe) == 0 && !group.is_changing() && up == 3 {
             group.wipe(at);
         }
@@ -116,8 +117,8 @@ fn run_all(name: &str, seeds: &[u64], faults: Faults) -> Met {
     met
 }
 
-/// A transfer that continued at a second source sent the clears again, and they deleted what the
-/// first source had sent at the clear's own version.
+/// Regression: a transfer that resumed at a second source sent the clears again, and they deleted the entries
+/// that the first source had sent at the clear's own version.
 #[test]
 fn leaders_change_and_machines_crash() {
     let seeds = seeds(SEEDS);

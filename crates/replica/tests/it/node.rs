@@ -10,17 +10,17 @@ use kvorum_sync::{Moment, StoreId};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A day in 2026.
+/// A day in 2026, in Unix milliseconds.
 const NOW: u64 = 1_780_000_000_000;
 
 pub(crate) const SHARD: ShardId = ShardId { namespace: 0, index: 3 };
 
-/// What runs on a machine.
+/// The process that runs on a machine.
 pub(crate) struct Process {
     pub(crate) store: Store,
     pub(crate) member: ShardReplica,
     pub(crate) jobs: VecDeque<Job>,
-    /// The store holds something that others wait for.
+    /// Whether the replica has requested a sync of the log.
     pub(crate) wants_sync: bool,
     pub(crate) next_tick: u64,
     pub(crate) next_upkeep: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Node {
     pub(crate) down_until: u64,
 }
 
-/// Small numbers, so that little data makes many pieces and windows fill.
+/// Returns settings with small limits, so that little data fills the windows and makes many pieces.
 pub(crate) fn config() -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(8 << 20);
     config.core.window_items = 48;
@@ -57,7 +57,7 @@ impl Node {
         Node { id, fs: SimFs::new(seed), process: None, down_until: 0 }
     }
 
-    /// Starts a process over what the disk has.
+    /// Starts a process from the contents of the disk.
     pub(crate) fn start(&mut self, now: u64, nonce: u64, out: &mut Outbox) {
         let parts = self.parts(nonce);
         let store = parts.store.clone();
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The process dies, and with it perhaps the power.
+    /// Kills the process, with a power failure if `power` is true. The node stays down until `until`.
     pub(crate) fn crash(&mut self, power: bool, until: u64) {
         let fs = if power { self.fs.after_power_loss() } else { self.fs.after_kill() };
         self.fs = fs;
@@ -101,7 +101,7 @@ impl Node {
     }
 }
 
-/// What a view at the applied index shows: key, version, value.
+/// The entries visible at the applied index, as (key, version, value).
 pub(crate) type Shown = Vec<(Bytes, u64, Bytes)>;
 
 impl Process {
@@ -111,8 +111,9 @@ impl Process {
         self.store.synced()
     }
 
-    /// The user keys at the applied index. A lookup must agree with the scan, and find each value's element.
-    /// Markers and elements are left out, because each replica drops purged ones at its own pace.
+    /// Returns the user keys at the applied index, and asserts that a lookup agrees with the scan and finds
+    /// each value's element. Markers and elements are omitted, because each replica drops purged ones at its
+    /// own pace.
     pub(crate) fn shown(&self) -> Shown {
         let (tree, view) = (self.member.tree(), View::at(self.member.applied().op.version()));
         let is_collection = |key: &[u8]| [PURGE_KEYS.marker, PURGE_KEYS.covered].contains(&key[0]);
@@ -133,7 +134,7 @@ impl Process {
     }
 }
 
-/// The key of the element that is written with a value of the form `NUMBER:…`.
+/// Returns the key of the element that is written with a value of the form `NUMBER:…`.
 pub(crate) fn element_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let number = &value[..value.iter().position(|byte| *byte == b':')?];
     Some([&[PURGE_KEYS.covered], key, b"/", number].concat())

@@ -1,4 +1,5 @@
-//! Whole members over the real engine: one seed is one run, and promises are kept. `CLUSTER_SEEDS=n` runs more.
+//! Checks that the simulation of whole replicas on the real engine is deterministic and violates no
+//! guarantee. `CLUSTER_SEEDS=n` runs more seeds.
 
 use kvorum_sim::cluster::{plan_of, run_plan};
 

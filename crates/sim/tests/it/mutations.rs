@@ -1,4 +1,4 @@
-//! The simulator bites: with a rule of the protocol switched off, it finds a seed that breaks a promise.
+//! Mutation tests for the simulator: with one rule disabled, it must find a seed that violates a guarantee.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -8,14 +8,14 @@ use kvorum_sim::plan::Plan;
 use kvorum_sim::run::{config_of, run, run_with};
 use kvorum_sync::{Mutations, Rule};
 
-/// Seeds that may be tried for one rule.
+/// The maximum number of seeds tried for one rule.
 const SEEDS_MAX: u64 = 400;
 
-/// Seeds of whole members that may be tried; `MEMBER_SEEDS=n` tries more.
+/// The maximum number of seeds tried in the simulation of whole replicas. `MEMBER_SEEDS=n` overrides it.
 const MEMBER_SEEDS_MAX: u64 = 2500;
 
-/// The seeds up to `last`, after `hint`. A hint is the seed that caught a rare bug last time, which saves the
-/// search for it. If the simulation changes, the search finds another one and prints it.
+/// Returns `hint`, followed by the seeds up to `last`. A hint is the seed that caught a rare bug last time,
+/// which saves searching for it. If the simulation changes, the search finds another one and prints it.
 fn seeds(hint: Option<u64>, last: u64) -> impl Iterator<Item = u64> {
     hint.into_iter().chain(1..=last)
 }
@@ -28,7 +28,8 @@ fn caught(rule: Rule, hint: Option<u64>) {
         config.mutations = Mutations::default().without(rule);
         if let Some(failure) = run_with(&plan, config, false).failure {
             if run(&plan, false).failure.is_some() {
-                // It fails with all rules on: that is for the swarm to tell.
+                // This seed also fails with all rules enabled, which the swarm test is responsible for
+                // reporting.
                 continue;
             }
             println!("{rule:?} off: seed {seed}: {}", failure.lines().next().unwrap_or_default());
@@ -38,14 +39,15 @@ fn caught(rule: Rule, hint: Option<u64>) {
     panic!("{rule:?} switched off, and {SEEDS_MAX} seeds did not notice");
 }
 
-/// Runs seeds of whole members, with something wrong in their settings or in their nodes, until one fails; panics if none does.
+/// Runs seeds of the simulation of whole replicas, with a replica or driver rule disabled by `plant`, until
+/// one fails. Panics if none does.
 fn caught_in_cluster(wrong: &str, hint: Option<u64>, plant: impl Fn(&mut ReplicaConfig, &mut DriverRules)) {
     let asked = std::env::var("MEMBER_SEEDS").ok().and_then(|text| text.parse().ok());
     for seed in seeds(hint, asked.unwrap_or(MEMBER_SEEDS_MAX)) {
         let plan = cluster::plan_of(seed);
         let (mut config, mut driver_rules) = (cluster::config_of(&plan), DriverRules::default());
         plant(&mut config, &mut driver_rules);
-        // A rule that is switched off may also show by what the store or the core asserts.
+        // A disabled rule may also be detected by an assertion in the store or the core.
         let fails = || cluster::run_with(&plan, config, driver_rules, false).failure;
         let failure = catch_unwind(AssertUnwindSafe(fails)).unwrap_or_else(|_| Some("a panic".to_owned()));
         if let Some(failure) = failure {
@@ -88,11 +90,12 @@ macro_rules! rules {
     };
 }
 
-// Not here, because `kvorum-sync` has their tests: `StoreNeedsAdoption` and
-// `CommitIndexNeedsEpoch`, which no run can meet, since a leader sends items and commit indexes
-// only to replicas that have durably adopted the epoch; `AckNeedsPromise`, `FreshEpochAfterRestart`
-// and `PromiseTriple`, whose harm other rules already prevent; and rules whose effect no client
-// here can see.
+// These rules are tested only in `kvorum-sync`:
+// - `StoreNeedsAdoption` and `CommitIndexNeedsEpoch`, which no run can exercise, because a leader sends items
+//   and commit indexes only to replicas that have durably adopted the epoch;
+// - `AckNeedsPromise`, `FreshEpochAfterRestart` and `PromiseTriple`, because other rules already prevent the
+//   damage;
+// - rules whose effect no simulated client can observe.
 rules! {
     ack_before_fsync: AckAfterDurable;
     checkpoint_over_hole: AppliedStopsAtGap;
@@ -120,7 +123,7 @@ rules! {
     time_of_a_wrong_clock_stays: TimeFollowsClock;
 }
 
-// Of a member over the real engine.
+// Rules of a replica on the real engine.
 member_rules! {
     adopted_values: AdoptValues;
     answer_before_durable: AnswerAfterDurable at 163;
@@ -131,7 +134,7 @@ member_rules! {
     time_falls: TimeNeverFalls;
 }
 
-// Of the core within it.
+// Rules of the core within such a replica.
 #[test]
 fn members_keep_the_time_of_a_wrong_clock() {
     caught_in_cluster("TimeFollowsClock off", None, |config, _| {
@@ -139,8 +142,9 @@ fn members_keep_the_time_of_a_wrong_clock() {
     });
 }
 
-/// The source of a transfer restarted and served it anew as a delta. The receiver took piece 0 of
-/// the items and piece 1 of the delta, and kept an old value for good. Few seeds meet that.
+/// Regression: the source of a transfer restarted and served it from scratch as a delta. The receiver
+/// accepted piece 0 of the items and piece 1 of the delta, and kept an old value permanently. Few seeds
+/// trigger this.
 #[test]
 fn members_mix_the_pieces_of_two_servings() {
     let plan = Plan { purges: false, ..cluster::plan_of(5043) };
@@ -151,7 +155,7 @@ fn members_mix_the_pieces_of_two_servings() {
     assert!(failure.is_some_and(|failure| failure.starts_with("one prefix")));
 }
 
-// Of the node around it.
+// Rules of the node that drives the replica.
 driver_rules! {
     durable_told_too_early: syncs_before_durable;
     lost_batch_not_told: reports_lost_batch at 1801;

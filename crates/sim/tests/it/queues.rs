@@ -1,11 +1,13 @@
-//! A list as a queue, with crashes, partitions and changes of leader: each acknowledged element is popped once, or is still there, and clients that wait get an answer.
-//! `SEEDS=n` runs more seeds; `cargo run --profile sim -p kvorum-sim -- --queues --seed N` replays one.
+//! A list used as a queue under crashes, partitions and leader changes. Each acknowledged element must be
+//! popped exactly once or still be in the list, and waiting clients must get a reply.
+//!
+//! `SEEDS=n` runs more seeds. `cargo run --profile sim -p kvorum-sim -- --queues --seed N` replays one.
 
 use kvorum_sim::plan::{Fault, Plan, Profile, TimedFault};
 use kvorum_sim::run::{config_of, run, run_with};
 use kvorum_sync::{Mutations, Rule};
 
-/// Seeds that may be tried until something that is wrong shows.
+/// The maximum number of seeds tried to detect an injected bug.
 const SEEDS_MAX: u64 = 300;
 
 #[test]
@@ -22,7 +24,8 @@ fn a_queue_loses_nothing_and_gives_nothing_twice() {
     assert!(epochs > 2 * seeds, "leaders changed");
 }
 
-/// A pop whose answer was lost is asked for again. Without the id of the request that popped the next element, and the first one was lost.
+/// A pop whose reply was lost is retried. Without a request id, the retry pops the next element and the first
+/// one is lost.
 #[test]
 fn a_retry_that_pops_again_is_caught() {
     let caught = (1..=SEEDS_MAX).find_map(|seed| {
@@ -37,7 +40,7 @@ fn a_retry_that_pops_again_is_caught() {
 fn an_acknowledged_element_on_one_disk_only_is_caught() {
     let caught = (1..=SEEDS_MAX).any(|seed| {
         let mut plan = Plan::queues(seed);
-        // With slow disks there is always something that is not durable yet.
+        // With slow disks, there are always writes that are not durable yet.
         let slow = |node| TimedFault { at: 0, lasts: plan.heal_at, fault: Fault::SlowDisk { node } };
         let slow: Vec<_> = (0..plan.members).map(slow).collect();
         plan.faults.splice(0..0, slow);

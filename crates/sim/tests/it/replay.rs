@@ -1,4 +1,4 @@
-//! One seed is one run.
+//! Checks that a seed fully determines a run.
 
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::run;

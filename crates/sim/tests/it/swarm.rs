@@ -1,4 +1,5 @@
-//! The sound core keeps every promise, seed after seed. `SEEDS=from..to` extends, `SEED=n` replays one.
+//! Checks over many seeds that the core, with all rules enabled, violates no guarantee. `SEEDS=from..to` sets
+//! the range, and `SEED=n` replays one seed.
 
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::run;
@@ -14,13 +15,13 @@ fn seeds() -> std::ops::Range<u64> {
     number(from)..number(to)
 }
 
-/// Seeds beyond the range above that showed a fault.
+/// Seeds outside the default range that exposed a bug.
 ///
-/// 740: a replica that had received files did not take over their GC watermarks. It served items and deltas without the tombstones
-/// that the source had purged, and a deleted value came back.
+/// 740: a replica that had received files did not inherit their GC watermarks. It served items and deltas
+/// without the tombstones that the source had purged, and a deleted value reappeared.
 ///
-/// 1409: a transfer went on although the stream of items had carried the replica past its target. Its files replaced newer state,
-/// and a value came back whose tombstone was purged.
+/// 1409: a transfer continued although the stream of items had advanced the replica past its target. Its
+/// files replaced newer state, and a value whose tombstone was purged reappeared.
 const ONCE_BROKEN: [u64; 2] = [740, 1409];
 
 #[test]
@@ -30,10 +31,9 @@ fn seeds_that_once_failed_keep_their_promises() {
     }
 }
 
-/// Faults that it showed: a leader sent items again whose values its tree had already purged; a
-/// pong counted as news and delayed the repetition of a lost commit index for ever; a transfer
-/// whose target no source had any more was requested for ever, though the leader offered a newer
-/// one.
+/// Regression for three bugs. A leader resent items whose values its tree had already purged. A pong counted
+/// as progress and indefinitely delayed resending a lost commit index. A transfer whose target no source
+/// could serve was retried forever, although the leader offered a newer target.
 #[test]
 fn the_sound_core_keeps_its_promises() {
     let (mut commits, mut epochs) = (0, 0);

@@ -1,4 +1,4 @@
-//! Propose, acknowledge and commit allocate nothing once their rings have grown.
+//! Checks that proposing, acknowledging and committing do not allocate once the ring buffers have grown.
 #![expect(
     unsafe_code,
     reason = "a counting allocator has to implement GlobalAlloc; it only counts and passes on"
@@ -20,22 +20,23 @@ thread_local! {
 
 struct Counting;
 
-// SAFETY: every call is passed on to the system's allocator unchanged; counting touches no memory of the caller's.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not touch the caller's
+// memory.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `alloc`, and the arguments are forwarded unchanged.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `dealloc`, and the arguments are forwarded unchanged.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `realloc`, and the arguments are forwarded unchanged.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }

@@ -1,4 +1,5 @@
-//! Text cases: what goes into one replica and what must come out of it, line by line (`tests/cases/*.txt`).
+//! Text-based test cases (`tests/cases/*.txt`), which list the inputs to one replica and the effects that
+//! each must produce.
 //!
 //! ```text
 //! # words for the reader
@@ -7,8 +8,8 @@
 //! committed 1.1-1.2                        the effects that it must have, one on each line
 //! ```
 //!
-//! `UPDATE=1 cargo test -p kvorum-sync cases` writes the output into the files, for a person to
-//! read.
+//! `UPDATE=1 cargo test -p kvorum-sync cases` writes the actual output into the files, where it can be
+//! reviewed.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -20,7 +21,7 @@ use kvorum_sync::{
     Token, TransferId, TransferKind, Want,
 };
 
-/// Words of one line, taken from the front.
+/// The words of one line, consumed from the front.
 struct Words<'a> {
     words: std::iter::Peekable<std::str::SplitWhitespace<'a>>,
 }
@@ -46,12 +47,12 @@ impl<'a> Words<'a> {
         op(self.next())
     }
 
-    /// Takes the word if it comes next.
+    /// Consumes `word` and returns true if it comes next.
     fn has(&mut self, word: &str) -> bool {
         self.words.next_if_eq(&word).is_some()
     }
 
-    /// What follows the word, if it comes next, up to the next word that does not start with a digit.
+    /// If `word` comes next, parses the words after it, up to the first one that does not start with a digit.
     fn list<T>(&mut self, word: &str, read: impl Fn(&str) -> T) -> Vec<T> {
         let mut list = Vec::new();
         if self.has(word) {
@@ -97,7 +98,8 @@ fn op(word: &str) -> OpId {
     OpId::new(Epoch::new(u32::try_from(number(epoch)).unwrap()).unwrap(), number(serial))
 }
 
-/// `1.4` or `1.4<1.3` for an item that reads another. An item's time and digest are its serial.
+/// Parses an item: `1.4`, or `1.4<1.3` for an item that depends on another. An item's time and digest equal
+/// its serial.
 fn item(word: &str) -> Item {
     let (name, reads) = word.split_once('<').map_or((word, vec![]), |(name, reads)| (name, vec![op(reads)]));
     let op = op(name);
@@ -190,7 +192,7 @@ fn input(line: &str, last: RecordId) -> Input {
     }
 }
 
-/// Transfers are numbered within the receiver's run; every replica of the cases runs with nonce 1.
+/// Returns the id of the receiver's transfer `number`. Every replica in the cases has the boot nonce 1.
 fn own_transfer(number: u64) -> TransferId {
     TransferId { nonce: 1, number }
 }
@@ -336,7 +338,7 @@ fn data_message(kind: &str, words: &mut Words<'_>) -> Message {
     }
 }
 
-/// Runs one file; gives back the text as it should be.
+/// Runs one case file, and returns its text with the effects that the replica actually produced.
 fn play(text: &str) -> String {
     let mut shown = String::new();
     let mut out = Effects::new();

@@ -1,5 +1,5 @@
-//! A small group of replicas over a network and disks that a test steers by hand. Everything is in order and nothing is lost unless the
-//! test says so; the simulator (`kvorum-sim`) does the rest.
+//! A small group of replicas whose network and disks a test controls explicitly. Messages arrive in order and
+//! none is lost unless the test arranges it. The simulator (`kvorum-sim`) covers the other schedules.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,7 +30,7 @@ pub(crate) fn item(op: OpId, reads: &[OpId]) -> Item {
     }
 }
 
-/// Settings without waiting: a tick repeats everything.
+/// Returns settings without delays, so that every tick resends everything outstanding.
 pub(crate) fn config() -> Config {
     Config {
         gather_grace_micros: 0,
@@ -49,31 +49,31 @@ pub(crate) fn without(rule: Rule) -> Config {
     config
 }
 
-/// What a member's driver and disk hold.
+/// A member's replica, driver state and disk.
 pub(crate) struct Member {
     pub(crate) replica: Option<Replica>,
     config: Config,
     nonce: u64,
-    /// What a crash leaves.
+    /// The state that survives a crash.
     pub(crate) durable: Durable,
     queue: VecDeque<(RecordId, Record)>,
     waiting: Vec<(RecordId, StoreId, Message)>,
-    /// Records become durable at once.
+    /// Whether records become durable immediately.
     pub(crate) syncs: bool,
-    /// Versions whose values the tree holds, durably.
+    /// The versions whose values are durable in the tree.
     pub(crate) tree: BTreeSet<OpId>,
-    /// Data that came beside pieces.
+    /// The data attached to received pieces.
     pieces: BTreeMap<(TransferId, u64), Vec<OpId>>,
     pub(crate) committed: BTreeSet<OpId>,
     pub(crate) settled: BTreeMap<OpId, Outcome>,
-    /// Effects that only the driver's upper side sees.
+    /// The effects that this driver does not handle itself, kept for the test to inspect.
     pub(crate) told: Vec<Effect>,
 }
 
 pub(crate) struct Group {
     pub(crate) members: BTreeMap<StoreId, Member>,
     pub(crate) network: VecDeque<(StoreId, StoreId, Message)>,
-    /// Pairs whose messages are lost, in this direction.
+    /// The (sender, recipient) pairs whose messages are lost.
     pub(crate) cut: BTreeSet<(StoreId, StoreId)>,
     pub(crate) now: Moment,
     effects: Effects,
@@ -122,7 +122,7 @@ impl Group {
         self.members[&store(number)].replica.as_ref().unwrap()
     }
 
-    /// Starts a member from what its disk holds.
+    /// Starts a member from its durable state.
     pub(crate) fn start(&mut self, number: u64) {
         self.start_intact(number, true);
     }
@@ -138,7 +138,8 @@ impl Group {
         self.carry_out(id);
     }
 
-    /// Kills a member: what is not durable is gone, and so is what it was about to send.
+    /// Kills a member, which loses its records that are not durable and the messages that were waiting for
+    /// them.
     pub(crate) fn crash(&mut self, number: u64) {
         let member = self.member(number);
         member.replica = None;
@@ -220,7 +221,7 @@ impl Group {
         }
     }
 
-    /// Makes everything handed out durable.
+    /// Makes all of a member's submitted records durable.
     pub(crate) fn sync(&mut self, number: u64) {
         self.sync_only(store(number));
     }
@@ -255,7 +256,7 @@ impl Group {
     pub(crate) fn deliver(&mut self) -> bool {
         let Some((from, to, message)) = self.network.pop_front() else { return false };
         if !self.cut.contains(&(from, to)) && self.members.contains_key(&to) {
-            // The source's data travels beside a piece.
+            // Simulate the data that the source's driver attaches to a piece.
             if let Message::Piece(piece) = &message {
                 let member = self.members.get_mut(&to).unwrap();
                 member.pieces.insert((piece.transfer, piece.number), piece.items.clone());
@@ -274,7 +275,7 @@ impl Group {
         panic!("the network never falls silent");
     }
 
-    /// Lets time pass for everyone, until nothing moves any more.
+    /// Runs eight rounds of ticks and message delivery, to let the group settle.
     pub(crate) fn settle(&mut self) {
         for _ in 0..8 {
             self.now = self.now.after_micros(1_000);
@@ -320,7 +321,7 @@ impl Group {
         std::mem::take(&mut self.member(number).told).iter().map(ToString::to_string).collect()
     }
 
-    /// Three members, the first one leading in epoch 1, all in step.
+    /// Returns a settled group of three members in which member 1 leads epoch 1.
     pub(crate) fn led(config: &Config) -> Group {
         let mut group = Group::with(3, config);
         group.nominate(1, 1, &[1, 2, 3]);
@@ -330,7 +331,8 @@ impl Group {
         group
     }
 
-    /// Every item that some leader reported committed is in each whole member's tree once all is settled.
+    /// Returns the committed items that are missing from the tree of a running, complete member. Once the
+    /// group has settled, there must be none.
     pub(crate) fn lost(&self) -> Vec<(StoreId, OpId)> {
         let committed: BTreeSet<OpId> =
             self.members.values().flat_map(|member| member.committed.iter().copied()).collect();

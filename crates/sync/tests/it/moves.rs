@@ -1,4 +1,5 @@
-//! A group whose members change while everything is in disorder: five stores, of which the control plane's register names the members.
+//! Membership changes under random faults. There are five stores, and the control plane's register determines
+//! which of them are members.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ struct Moves {
 }
 
 impl Moves {
-    /// Passes on what managers report, sometimes late.
+    /// Passes the managers' reports to the register. This is called at random times, so reports may be late.
     fn reports(&mut self) {
         for number in 1..=STORES {
             let told = std::mem::take(&mut self.group.member(number).told);
@@ -28,7 +29,8 @@ impl Moves {
         }
     }
 
-    /// Names a manager among the new members, and sometimes a list that differs by one.
+    /// Nominates a manager from the new member list, which differs from the current one by one member if
+    /// `change` is true.
     fn nominate(&mut self, change: bool) {
         let mut list: BTreeSet<StoreId> = self.register.current().as_slice().iter().copied().collect();
         if change {
@@ -110,7 +112,7 @@ impl Moves {
     }
 }
 
-/// One run: whether the members changed, or what went wrong.
+/// Runs one seed. Returns whether the members changed, or a description of the failure.
 fn run(seed: u64, config: &Config) -> Result<bool, String> {
     let mut moves = Moves {
         group: Group::with(STORES, config),

@@ -1,6 +1,8 @@
-//! Seeded disorder for one group: messages lost, repeated, overtaken; disks late; members crashing; managers named at random. Then all
-//! is healed and everything that was acknowledged must be on every member. `SEEDS=n` runs more, `SEED=n` one. The simulator of
-//! `kvorum-sim` does far more; this one is the first to fail.
+//! One group under seeded random faults: lost, duplicated and reordered messages, slow disks, crashes and
+//! random nominations. After the faults stop, every acknowledged item must be on every member.
+//!
+//! `SEEDS=n` runs more seeds, and `SEED=n` runs one. The simulator in `kvorum-sim` covers far more, but this
+//! test is the first to fail.
 
 use kvorum_sync::{Alarm, Config, Effect, Input, OpId, Outcome, Rule, ShortList, Token};
 
@@ -61,7 +63,7 @@ pub(crate) fn propose(group: &mut Group, dice: &mut Dice) {
     }
 }
 
-/// One run. The string says what went wrong.
+/// Runs one seed. The error describes the failure.
 fn run(seed: u64, config: &Config, steps: usize) -> Result<(), String> {
     let mut dice = Dice(seed);
     let mut group = Group::with(3, config);
@@ -161,9 +163,9 @@ pub(crate) fn seeds(default: u64) -> Vec<u64> {
     }
 }
 
-/// Two faults that it showed: a late replica took its own items below the leader's applied index
-/// for committed by their position, though the leader's epoch had skipped them; and a transfer that
-/// no source could serve was requested again at once, for ever.
+/// Regression for two bugs. A late replica treated its own items below the leader's applied index as
+/// committed by their position, although the leader's epoch had skipped them. And a transfer that no source
+/// could serve was requested again immediately, in an endless loop.
 #[test]
 fn nothing_acknowledged_is_lost_in_disorder() {
     for seed in seeds(600) {
@@ -173,8 +175,8 @@ fn nothing_acknowledged_is_lost_in_disorder() {
     }
 }
 
-/// A replica whose gap was larger than the window was told to resume up to where it already was,
-/// for ever.
+/// Regression: a replica whose gap was larger than the window was endlessly told to resume up to the index
+/// that it had already reached.
 #[test]
 fn a_small_window_demotes_and_catches_up() {
     let config = Config { window_items: 8, retain_items: 2, small_gap_items: 4, piece_credit: 1, ..config() };
@@ -198,7 +200,8 @@ fn rules_switched_off_are_caught_by_disorder() {
         Rule::AppliedStopsAtGap,
     ] {
         let config = without(rule);
-        // A broken core may also panic, as a broken driver contract would.
+        // A panic also counts as detection, because a core with a disabled rule may violate the driver
+        // contract.
         let caught = (200..600).find(|seed| {
             std::panic::catch_unwind(|| run(*seed, &config, 2_000)).map_or(true, |outcome| outcome.is_err())
         });

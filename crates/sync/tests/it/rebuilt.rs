@@ -1,10 +1,11 @@
-//! Members whose digest is the odd one: they are found, begin anew, and count again.
+//! A member whose digest differs from the majority's is detected, rebuilt, and then counts in majorities
+//! again.
 
 use kvorum_sync::{Digest, Input, Item, Message, Promise, ReplicaState, RoleName};
 
 use crate::group::{Group, config, item, op, store};
 
-/// A group whose first member leads and whose second one stores the first item with another digest.
+/// Returns a group in which member 1 leads and member 2 stores the first item with a different digest.
 fn with_an_odd_member() -> Group {
     let mut group = Group::led(&config());
     group.cut.insert((store(1), store(2)));
@@ -17,12 +18,12 @@ fn with_an_odd_member() -> Group {
     group
 }
 
-/// A commit index that arrived with an item, before its digest, was never compared. Under load that
-/// was nearly every one.
+/// Regression: digests were never compared at a commit index that arrived with an item before its digest did.
+/// Under load, that was nearly every commit index.
 #[test]
 fn a_digest_that_comes_behind_its_commit_index_is_compared() {
     let mut group = with_an_odd_member();
-    // An item brings the point; the digest comes with the next word of the leader.
+    // An item delivers the commit index, and the digest follows in the leader's next message.
     let write =
         Message::Write { epoch: group.replica(1).epoch(), item: item(op(1, 2), &[]), commit_index: op(1, 1) };
     group.input(2, Input::Message { from: store(1), message: write });
@@ -32,7 +33,8 @@ fn a_digest_that_comes_behind_its_commit_index_is_compared() {
     assert!(told.iter().any(|effect| effect.contains("Quarantined")), "{told:?}");
 }
 
-/// A rebuilt replica waited for an item 0 of the epoch, and did not count until the next write.
+/// Regression: a rebuilt replica waited for an item with serial 0, and did not count in majorities until the
+/// next write.
 #[test]
 fn a_rebuilt_member_counts_again_in_a_epoch_without_items() {
     let mut group = with_an_odd_member();
@@ -52,8 +54,8 @@ fn a_rebuilt_member_counts_again_in_a_epoch_without_items() {
     );
 }
 
-/// A quarantined leader asked for a successor only once. If that message was lost, all replicas
-/// waited for it, because they could reach it.
+/// Regression: a quarantined leader asked for a successor only once. If that message was lost, all replicas
+/// kept waiting for it, because they could still reach it.
 #[test]
 fn a_leader_that_leads_no_more_asks_until_another_one_is_named() {
     let mut group = Group::led(&config());

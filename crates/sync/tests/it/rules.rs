@@ -1,5 +1,5 @@
-//! Rules that no counterexample of `named` touches, each with the core that keeps it and the core that does not; and the count that no
-//! rule is without a test.
+//! Tests for the rules that have no counterexample in `named`, each run with the rule enabled and disabled,
+//! and a check that every rule has a test.
 
 use std::path::Path;
 
@@ -21,7 +21,8 @@ fn gather(group: &mut Group, to: u64, number: u32, manager: u64) {
     group.input(to, Input::Message { from: store(manager), message: Message::Gather(Box::new(gather)) });
 }
 
-/// What the first member's adopt messages hold after it gathered this answer of the second.
+/// Returns the applied index and the basis items that member 1 sends in its adopt message after receiving
+/// `answer` from member 2.
 fn basis_with(config: &Config, answer: Promised) -> (OpId, Vec<OpId>) {
     let mut group = Group::led(config);
     group.nominate(1, 2, &[1, 2, 3]);
@@ -124,8 +125,9 @@ fn a_piece_of_another_transfer_is_dropped() {
     });
 }
 
-/// The source restarted and served the repeated first fetch anew, in another way. The receiver took
-/// the late piece 0 of the first serving and piece 1 of the second, and lacked what lay between.
+/// Regression: a source restarted and served the repeated first fetch from scratch, as another kind of
+/// transfer. The receiver accepted the late piece 0 of the first serving and piece 1 of the second, and
+/// missed the data between them.
 #[test]
 fn a_piece_of_another_serving_of_the_transfer_is_dropped() {
     bites(Rule::PieceOfThisServing, |config| {
@@ -186,7 +188,8 @@ fn the_time_of_items_never_falls_over_epochs() {
     });
 }
 
-/// The time of a leader whose clock was days ahead stayed the shard's for good: all that was to expire did, or never would.
+/// Regression: after a leader's clock was days ahead, the shard kept that time permanently, so keys expired
+/// too early or never.
 #[test]
 fn the_time_of_items_follows_the_clock_back_when_one_was_wrong() {
     let propose = |group: &mut Group, leader: u64, time| {
@@ -213,7 +216,8 @@ fn the_time_of_items_follows_the_clock_back_when_one_was_wrong() {
     assert_eq!(group.replica(3).shard_time(), 5_999 - lead);
 }
 
-/// Digests that the second and the third member report at the point 1.1.
+/// Returns the quarantine messages that the leader sends after `reports` at commit index 1.1. Each report is
+/// a member and the offset of its digest from the leader's.
 fn quarantined(config: &Config, reports: &[(u64, u64)]) -> Vec<String> {
     let mut group = Group::led(config);
     group.propose(1, &[]).unwrap();
@@ -299,7 +303,7 @@ fn every_rule_has_a_test_that_switches_it_off() {
     assert!(missing.is_empty(), "rules that no test switches off: {missing:?}");
 }
 
-/// A leader that had been deposed, and had not heard of it, reported the age 0 for its stale reads.
+/// Regression: a leader that had been deposed without noticing reported an age of 0 for its stale reads.
 #[test]
 fn a_stale_view_says_its_age_and_a_leader_cut_off_grows_old() {
     let mut group = Group::led(&config());
@@ -317,7 +321,8 @@ fn a_stale_view_says_its_age_and_a_leader_cut_off_grows_old() {
         }
     }
     group.run();
-    // The leader's round was in flight when the follower's question came: that one waits for the next.
+    // The leader's round was already in flight when the follower's request arrived, so that request waited
+    // for the next round.
     group.now = group.now.after_micros(5_000);
     assert_eq!(group.replica(3).stale_view(group.now), Some((op(1, 1), Some(5_000))));
     group.cut_off(1);

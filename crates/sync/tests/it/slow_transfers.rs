@@ -1,5 +1,5 @@
-//! Transfers between slow disks. A receiver used to give up after three repetitions whatever the
-//! source was doing, and the source then worked through all the abandoned transfers first.
+//! Transfers between slow disks. These tests guard against a receiver giving up after three retries while the
+//! source is still reading, which leaves the source to work through all the abandoned transfers first.
 
 use kvorum_sync::{
     Applied, Config, Durable, Effect, Effects, Fetch, Input, Message, Moment, Piece, Promise, Replica,
@@ -28,7 +28,7 @@ impl Follower {
         }
     }
 
-    /// A follower that has asked for its first piece.
+    /// Returns a follower that has requested its first piece.
     fn receiving() -> Follower {
         let mut follower = Follower::applied_up_to(1);
         let upto = Applied { op: op(2, 6), ..Applied::default() };

@@ -1,4 +1,4 @@
-//! What a driver asks a replica before it evaluates, answers or reports.
+//! Tests of the queries that a driver makes before it evaluates a command, replies or reports.
 
 use kvorum_sync::{Config, Durable, Effect, Holders, Input, Members, OpId, Refusal, StepDown};
 
@@ -97,8 +97,8 @@ fn gc_watermarks_follow_the_durable_applied_index() {
     assert_eq!(group.replica(1).floor_limit(), op(1, 1));
 }
 
-/// The leader of a shard without any writes counted as idle while a learner had not heard of it. It
-/// got no ticks and sent nothing, so the shard never got its last replica.
+/// Regression: the leader of a shard without any writes counted as idle while a learner had not heard from
+/// it. It got no ticks and sent nothing, so the shard never got its last replica.
 #[test]
 fn a_leader_of_nothing_yet_is_not_idle_while_a_learner_knows_nothing_of_it() {
     let mut group = Group::led(&config());
@@ -110,7 +110,7 @@ fn a_leader_of_nothing_yet_is_not_idle_while_a_learner_knows_nothing_of_it() {
     assert!(group.replica(1).caught_up(store(4)) && group.replica(1).is_idle());
 }
 
-/// A leader with a full disk asked only once to be replaced. If that message was lost, it refused
+/// Regression: a leader with a full disk asked only once to be replaced. If that message was lost, it refused
 /// every write from then on.
 #[test]
 fn a_leader_that_is_to_step_down_asks_until_it_is_heard() {

@@ -1,5 +1,6 @@
-//! Counterexamples in which the tree takes part, with a small model of a versioned tree: sources in order of age, retract markers,
-//! tombstones, floors. The engine's own tests show that the real one keeps these rules.
+//! Counterexamples that involve the tree. They use a small model of a versioned tree, with sources ordered by
+//! age, retract markers, tombstones and floors. The engine's own tests show that the real tree follows the
+//! same rules.
 
 use kvorum_sync::{
     Config, Durable, Effect, Effects, Fetch, Input, Item, Message, Moment, OpId, Piece, Promise, Record,
@@ -15,7 +16,7 @@ enum Kind {
     Retract,
 }
 
-/// A tree with one key. Sources from the newest to the oldest, entries of each from the newest to the oldest.
+/// A tree with a single key. Both the sources and the entries within each are ordered from newest to oldest.
 #[derive(Default)]
 struct Tree {
     sources: Vec<Vec<(OpId, Kind)>>,
@@ -38,7 +39,7 @@ impl Tree {
         self.sources.insert(0, vec![]);
     }
 
-    /// The newest version at most `at` that is not retracted, if it is a value.
+    /// Returns the newest version at or below `at` that is not retracted, if it is a value.
     fn get(&self, at: OpId) -> Option<OpId> {
         let mut retracted = Vec::new();
         let mut best: Option<(OpId, Kind)> = None;
@@ -52,7 +53,7 @@ impl Tree {
         best.filter(|(_, kind)| *kind == Kind::Value).map(|(op, _)| op)
     }
 
-    /// Compaction of everything: below the floor only the newest version stays.
+    /// Compacts all sources, keeping only the newest version at or below the floor.
     fn compact(&mut self) {
         let newest = self.get(self.floor);
         let keep = |op: OpId| op > self.floor || Some(op) == newest;
@@ -61,7 +62,8 @@ impl Tree {
         self.sources = vec![all.collect()];
     }
 
-    /// Compaction of the newest source alone. The marker may go only if no older source holds its pair.
+    /// Compacts only the newest source. A retract marker may be dropped only if no older source holds the
+    /// entry that it retracts; `too_early` violates this rule.
     fn compact_newest(&mut self, too_early: bool) {
         let older: Vec<OpId> = self.sources.iter().skip(1).flatten().map(|(op, _)| *op).collect();
         self.sources[0].retain(|(op, kind)| *kind != Kind::Retract || (older.contains(op) && !too_early));
@@ -88,7 +90,7 @@ fn from_two(replica: &mut Replica, message: Message, out: &mut Effects) -> Vec<E
     out.drain().collect()
 }
 
-/// Asks the follower to adopt epoch 2 with this basis above 1.1 and gives the retracted ops.
+/// Makes the follower adopt epoch 2 with an empty basis above 1.1, and returns the op ids that it retracts.
 fn adopt_epoch_two(replica: &mut Replica, out: &mut Effects) -> Vec<OpId> {
     let adopt = kvorum_sync::Adopt {
         promise: Promise { epoch: epoch(2), manager: store(2), nonce: 1 },
@@ -109,7 +111,7 @@ fn adopt_epoch_two(replica: &mut Replica, out: &mut Effects) -> Vec<OpId> {
 
 #[test]
 fn shipped_table_contains_pending() {
-    // The source's table holds 2.7, which is pending there and cancelled later.
+    // The source's table contains 2.7, which is pending there and is cancelled later.
     let seen = |config: &Config| {
         let (mut replica, mut out) = follower(config, &in_epoch(2, &[]));
         let upto = kvorum_sync::Applied { op: op(2, 6), ..kvorum_sync::Applied::default() };
@@ -142,7 +144,8 @@ fn shipped_table_contains_pending() {
 
 #[test]
 fn delta_after_tombstone_gc() {
-    // The key was deleted at 2.2, and that tombstone is gone at the source; the receiver still has the value of 2.1.
+    // The key was deleted at 2.2, and the source has purged that tombstone. The receiver still has the value
+    // from 2.1.
     let left = |config: &Config| {
         let mut durable = in_epoch(2, &[]);
         durable.applied.op = op(2, 6);
@@ -158,7 +161,7 @@ fn delta_after_tombstone_gc() {
         };
         let effects = from_two(&mut replica, Message::Fetch(Box::new(fetch)), &mut out);
         let Some(Effect::ReadPiece { way, .. }) = effects.first() else { panic!("{effects:?}") };
-        // Files replace the receiver's tree; a delta is put on top of it.
+        // Files replace the receiver's tree, while a delta is applied on top of it.
         let receiver =
             if *way == TransferKind::Files { Tree::default() } else { Tree::of(&[(op(2, 1), Kind::Value)]) };
         receiver.get(op(2, 6))
@@ -175,7 +178,7 @@ fn floor_passes_pending_then_retract() {
         let (mut replica, mut out) = follower(&config(), &durable);
         let mut tree = Tree::of(&[(op(1, 1), Kind::Value), (op(1, 2), Kind::Value)]);
         assert_eq!(replica.pending(), [op(1, 2)]);
-        // The floor follows the applied index, never what is merely stored.
+        // The floor must follow the applied index, not the items that are merely stored.
         tree.floor = if floor_at_pending { op(1, 2) } else { replica.applied().op };
         tree.compact();
         for op in adopt_epoch_two(&mut replica, &mut out) {
@@ -196,8 +199,9 @@ fn floor_passes_pending_then_retract() {
 
 #[test]
 fn retract_marker_dropped_before_put() {
-    // 1.2 lies in an older table when it is retracted; its marker must outlive the compaction of the newer one. And if an epoch that never
-    // led had cancelled it, it may come back as final: a later put of the same version lives.
+    // 1.2 is in an older table when it is retracted, so its marker must survive the compaction of the newer
+    // table. If the epoch that cancelled 1.2 never gets a leader, the item may still be committed, so a later
+    // put of the same version must be visible.
     let run = |too_early: bool| {
         let mut durable = in_epoch(1, &[item(op(1, 2), &[])]);
         durable.applied.op = op(1, 1);
@@ -223,7 +227,8 @@ fn retract_marker_dropped_before_put() {
     );
 }
 
-/// The pieces of a delta from above 2.1 to 2.6 come by versions: the first one has the key's value, the last one its tombstone.
+/// Delivers one piece of a delta from 2.1 to 2.6. The pieces come in version order: the first has the key's
+/// value, and the last has its tombstone.
 fn fill(replica: &mut Replica, tree: &mut Tree, number: u64, entry: (OpId, Kind), out: &mut Effects) {
     let piece = Piece {
         transfer: TransferId { nonce: 1, number: 1 },
@@ -262,11 +267,11 @@ fn write_from_two(replica: &mut Replica, tree: &mut Tree, entry: (OpId, Kind), c
     }
 }
 
-/// GC watermarks rose to the applied index during a transfer. A piece could bring back a value
-/// whose tombstone had just been purged, for good if the transfer then ended early.
+/// Regression: the GC watermarks rose to the applied index during a transfer. A piece could then resurrect a
+/// value whose tombstone had just been purged, permanently if the transfer ended early.
 #[test]
 fn piece_brings_back_collected_value() {
-    // The applied index moves within a running transfer, since the leader's stream closes the gap meanwhile.
+    // The applied index advances during the transfer, because the leader's stream closes the gap.
     let seen = |config: &Config| {
         let mut durable = in_epoch(2, &[]);
         durable.applied.op = op(2, 1);
@@ -294,11 +299,12 @@ fn piece_brings_back_collected_value() {
     assert_eq!(seen(&without(Rule::FloorAwaitsTransfer)), Some(op(2, 2)), "the deleted key is back");
 }
 
-/// Files that were sent for an adoption replaced the history above the applied index, while a slow
-/// disk still moved that index forward: the replica showed a value without its newest version.
+/// Regression: files sent for an adoption replaced the history above the applied index, while a slow disk was
+/// still advancing that index. The replica then showed a value without its newest version.
 #[test]
 fn no_history_is_read_below_the_files_that_replaced_it() {
-    // A member that is brought into the next epoch by files still moves its applied index in the old one: its slow disk catches up.
+    // A member that receives files for the next epoch can still advance its applied index in the old one, as
+    // its slow disk catches up.
     let readable = |config: &Config| {
         let mut durable = in_epoch(1, &[item(op(1, 2), &[])]);
         durable.applied.op = op(1, 1);
@@ -337,8 +343,8 @@ fn no_history_is_read_below_the_files_that_replaced_it() {
     assert!(readable(&without(Rule::ReadableAboveFloor)));
 }
 
-/// The stream of items closed the gap that a transfer was filling, and no source could serve the
-/// transfer's target any more. The replica asked for ever, and could not be read.
+/// Regression: the stream of items closed the gap that a transfer was filling, and no source could serve the
+/// transfer's target any more. The replica retried forever and stayed unreadable.
 #[test]
 fn a_transfer_that_the_stream_has_outrun_ends_without_a_source() {
     let mut durable = in_epoch(2, &[]);

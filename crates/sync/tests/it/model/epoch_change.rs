@@ -1,4 +1,5 @@
-//! Becoming leader: nominate, gather, basis, adopt, lead.
+//! The model's steps for changing the leader: nomination, gather, basis, adoption and the start of
+//! leadership.
 
 use super::state::{Answer, Leadership, MAJORITY, MEMBERS, Message, Role, SERIALS, SLOTS, State, bit, slots};
 use super::step::{Sync, name};
@@ -22,7 +23,7 @@ pub(crate) fn nominate(model: &Sync, state: &State, member: usize) -> Option<Sta
     Some(next)
 }
 
-/// A manager that crashed takes its epoch up again: only without the rule that forbids it.
+/// Lets a manager that crashed resume its epoch. Possible only with `fresh_epoch_after_restart` disabled.
 pub(crate) fn resume(model: &Sync, state: &State, member: usize) -> Option<State> {
     let manager = &state.members[member];
     let epoch = manager.pre_epoch;
@@ -35,7 +36,7 @@ pub(crate) fn resume(model: &Sync, state: &State, member: usize) -> Option<State
     Some(next)
 }
 
-/// Leaves a role, and the read that rested on it.
+/// Makes a member a follower, and drops the read that was waiting at it.
 fn abandon(state: &mut State, member: usize) {
     state.members[member].role = Role::Follower;
     if state.read.is_some_and(|read| usize::from(read.member) == member) {
@@ -54,7 +55,7 @@ pub(crate) fn gather(model: &Sync, state: &State, epoch: u8, to: usize) -> Optio
         && model.rules.fresh_epoch_after_restart
         && model.rules.frozen_basis
     {
-        // The same answer to the same question: it changes nothing.
+        // A repeated gather would get the same reply, so it does not change the state.
         return None;
     }
     let wants = match state.members[state.manager(epoch)].role {
@@ -71,7 +72,8 @@ pub(crate) fn gather(model: &Sync, state: &State, epoch: u8, to: usize) -> Optio
     let mut next = state.clone();
     if model.rules.promise_before_answer {
         next.members[to].pre_epoch = epoch;
-        // A manager that was named for a higher epoch, and has not promised itself yet, continues.
+        // A manager that was nominated for a higher epoch, but has not made its own promise yet, keeps its
+        // role.
         if model.rules.promise_stops_leader && member.role.epoch() < epoch {
             abandon(&mut next, to);
         }
@@ -122,14 +124,14 @@ pub(crate) fn make_basis(model: &Sync, state: &State, member: usize) -> Option<S
     let completed = counted.iter().fold(basis, |all, answer| all & answer.tail);
     let put = if model.rules.adopt_interrupted { basis } else { completed };
     let mut next = state.clone();
-    // With a frozen basis the answers are spent.
+    // With a frozen basis the replies are no longer needed.
     let answers = if model.rules.frozen_basis { [None; MEMBERS] } else { answers };
     next.members[member].role = Role::Adopting { epoch, answers, adopted };
     next.send(Message::Adopt { epoch, applied, basis, put });
     (next != *state).then_some(next)
 }
 
-/// A basis without the items that read, directly or through others, what it skips.
+/// Returns `basis` without the items that depend, directly or transitively, on a skipped item.
 fn without_skipped_reads(state: &State, mut basis: u8, applied: u8) -> u8 {
     loop {
         let kept = slots(basis)
@@ -142,7 +144,7 @@ fn without_skipped_reads(state: &State, mut basis: u8, applied: u8) -> u8 {
     }
 }
 
-/// Final data up to the applied index of a basis lands in the tree of a member that lacks it.
+/// Copies the committed data up to the applied index of a basis into the tree of a member that lacks it.
 pub(crate) fn land(state: &State, to: usize, from: usize) -> Option<State> {
     let (member, source) = (&state.members[to], &state.members[from]);
     if to == from || member.dead || source.dead || source.wiped {
@@ -187,7 +189,7 @@ pub(crate) fn adopt(
     let after = &mut next.members[to];
     after.tree = tree;
     after.applied = member.applied.max(applied);
-    // The outline leaves a member its own interrupted items, and has it wait for the rest.
+    // In the outline, a member keeps its own interrupted items and waits for the others.
     let kept = if model.rules.adopt_interrupted { 0 } else { member.tail & basis };
     let (own_checkpoint, end) = (after.applied, state.greatest_id(put).max(applied));
     after.tail = state.where_id(state.put(kept, put), |id| id > own_checkpoint);
@@ -229,7 +231,7 @@ fn lead(model: &Sync, state: &mut State, epoch: u8, leader: usize) {
     let member = &state.members[leader];
     let (mut open, mut committed, mut point) = (0, member.tail, member.basis_end.max(member.applied));
     if !model.rules.adopt_interrupted {
-        // The outline's leader has the interrupted items still to finish.
+        // In the outline, the leader still has to replicate the interrupted items.
         let (basis, put) = basis_of(state, epoch);
         (open, committed, point) = (basis & !put, put, member.applied);
         for slot in slots(open) {
@@ -258,7 +260,7 @@ fn basis_of(state: &State, epoch: u8) -> (u8, u8) {
     found.unwrap_or((0, 0))
 }
 
-/// End of a member's gap-free durable prefix.
+/// Returns the end of a member's gap-free durable prefix.
 pub(crate) fn prefix_end(model: &Sync, state: &State, of: usize) -> u8 {
     let member = &state.members[of];
     let mut end =

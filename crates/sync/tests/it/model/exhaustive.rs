@@ -1,5 +1,5 @@
-//! The full rules, searched exhaustively. The counts are in `docs/strong.md`: if a count changes,
-//! the model has changed.
+//! Exhaustive searches with all rules enabled. The state counts are listed in `docs/strong.md`; if a count
+//! changes, the model has changed.
 
 use super::rules::{Bounds, Rules};
 use super::search::exhaust;
@@ -15,7 +15,7 @@ fn two_epochs_two_writes_each() {
     exhaust("two writes an epoch", Rules::FULL, Bounds::new(2, 2));
 }
 
-/// Records wait in a queue; processes die with it; a disk is lost.
+/// Records are queued before they are durable, a crash loses the queue, and a disk can be lost.
 #[test]
 fn queue_crash_and_wipe() {
     let bounds = Bounds { queue: true, crashes: 1, wipes: 1, ..Bounds::new(2, 1) };
@@ -27,15 +27,17 @@ fn reads_are_linearizable() {
     exhaust("reads", Rules::FULL, Bounds { reads: 2, ..Bounds::new(2, 1) });
 }
 
-/// Every run ends with the last nominated manager leading, though a member has died for good before.
+/// Every run ends with the last nominated manager as the leader, even if a member failed permanently before
+/// the nomination.
 #[test]
 #[ignore = "a large search: .ci/run has a stage for it"]
 fn a_nominated_manager_with_a_live_majority_leads() {
     exhaust("liveness", Rules::FULL, Bounds { deaths: 1, items: 1, ..Bounds::new(3, 1) });
 }
 
-/// A search as large as the environment says (`MODEL_EPOCHS`, `MODEL_WRITES`, `MODEL_ITEMS`, `MODEL_CRASHES`, `MODEL_WIPES`,
-/// `MODEL_READS`, `MODEL_DEATHS`, `MODEL_QUEUE`); without it a small one.
+/// A search with the bounds set by environment variables (`MODEL_EPOCHS`, `MODEL_WRITES`, `MODEL_ITEMS`,
+/// `MODEL_CRASHES`, `MODEL_WIPES`, `MODEL_READS`, `MODEL_DEATHS`, `MODEL_QUEUE`). The defaults give a small
+/// search.
 #[test]
 fn bounds_of_the_environment() {
     let number = |name: &str, default: u8| {

@@ -1,11 +1,15 @@
-//! The protocol as an abstract model of messages, searched exhaustively.
+//! An abstract message-level model of the protocol, which is searched exhaustively.
 //!
-//! Three members, a network that loses, duplicates and reorders (a sent message stays deliverable; one that is never delivered is
-//! lost), crashes that keep durable state alone, managers that restart, disks that are wiped. Bounds: a few epochs, a few writes in
-//! each. Every rule of the protocol is a switch in [`rules::Rules`]: with all of them on the search must end without a violation, with
-//! any one off it must find one. The published outline of the algorithm is a setting of the same switches.
+//! The model has three members and a network that loses, duplicates and reorders messages: a sent message
+//! stays deliverable, and one that is never delivered is lost. Crashes preserve only the durable state,
+//! managers can restart, and disks can be wiped. A search is bounded to a few epochs with a few writes each.
 //!
-//! A member's disk holds, as in the product, a *tree* (values by op id), a *applied index* and a *tail* (items above the applied index).
+//! Every rule of the protocol is a switch in [`rules::Rules`]. With all of them on, the search must find no
+//! violation; with any one off, it must find one. The published outline of the algorithm is one setting of
+//! these switches.
+//!
+//! As in the implementation, a member's disk holds a *tree* (values by op id), an *applied index* and a
+//! *tail* (the items above the applied index).
 
 mod epoch_change;
 mod exhaustive;

@@ -1,4 +1,4 @@
-//! The published outline of the algorithm, which must fail: it loses a write that a client was told is done.
+//! Shows that the published outline of the algorithm loses an acknowledged write.
 
 use super::properties::{CANCELLED, COMMITTED};
 use super::rules::{Bounds, Rules};
@@ -6,8 +6,8 @@ use super::search::violation;
 use super::state::Message;
 use super::step::Action;
 
-/// X is acknowledged in one epoch; a second epoch leaves it *interrupted* on a member that stops before X reaches the rest; a third
-/// quorum holds one member of the second epoch, without X.
+/// Item X is acknowledged in one epoch. A second epoch leaves it *interrupted* on a member that stops before
+/// X reaches the others. The quorum of a third epoch includes a member of the second epoch that lacks X.
 #[test]
 fn outline_loses_interrupted() {
     let actions = violation(
@@ -21,7 +21,8 @@ fn outline_loses_interrupted() {
     assert!(acknowledged, "the lost write was acknowledged by a follower");
 }
 
-/// With the promise, the frozen basis and unique op ids alone, the same write is lost: the interrupted items are the cause.
+/// The same write is lost even with early promises, a frozen basis and unique op ids, so the handling of
+/// interrupted items is the cause.
 #[test]
 fn interrupted_items_are_the_cause() {
     let rules = Rules { adopt_interrupted: false, ..Rules::FULL };

@@ -1,4 +1,4 @@
-//! What must hold in every state.
+//! The properties that must hold in every state of the model.
 
 use stateright::{Model, Property};
 
@@ -60,7 +60,7 @@ fn committed_kept(state: &State) -> bool {
     })
 }
 
-/// Items proposed in epochs up to `epoch`: the slots of its leader are the last of them.
+/// Returns the set of items proposed in the epochs up to and including `epoch`.
 fn items_upto(state: &State, epoch: u8) -> Items {
     if state.nominated == epoch {
         return Items::MAX;
@@ -69,7 +69,8 @@ fn items_upto(state: &State, epoch: u8) -> Items {
     ((1_u32 << (u32::from(epoch) * per_epoch)) - 1) as Items
 }
 
-/// What members show, pairwise: the same items up to the lower applied index, all of them committed.
+/// Every member shows only committed items, and any two show the same items up to the lower of their applied
+/// indexes.
 fn one_prefix(state: &State) -> bool {
     let members: Vec<&Member> = state.members.iter().filter(|member| !member.wiped).collect();
     let shown = |member: &Member, upto| state.where_id(member.tree, |id| id <= upto);
@@ -91,8 +92,8 @@ fn one_item(state: &State) -> bool {
     given.iter().enumerate().all(|(at, id)| !given[..at].contains(id))
 }
 
-/// Where nothing more can happen, the last manager leads unless it stopped itself. Messages stay deliverable and the graph has no
-/// cycles, so this is liveness under fair delivery.
+/// In a state without successors, the last nominated manager is the leader. Messages stay deliverable and the
+/// state graph has no cycles, so this is liveness under fair delivery.
 fn leads_in_the_end(model: &Sync, state: &State) -> bool {
     let manager = &state.members[state.manager(state.nominated)];
     if state.nominated < model.bounds.epochs

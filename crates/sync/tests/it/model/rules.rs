@@ -1,43 +1,45 @@
 //! The rules of the protocol as switches, and the bounds of a search.
 
-/// Each field is one rule of the protocol: `true` keeps it.
+/// The rules of the protocol. Each field enables one rule if it is `true`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// Adoption takes the whole basis, interrupted items too (the outline: completed ones only, the rest later).
+    /// Adoption includes the whole basis, with the interrupted items. In the outline it includes only the
+    /// completed items, and the others follow later.
     pub(crate) adopt_interrupted: bool,
-    /// The promise is durable before the gather is answered (the outline: saved after synchronising).
+    /// The promise is durable before the member replies to the gather. In the outline it is saved after
+    /// synchronising.
     pub(crate) promise_before_answer: bool,
-    /// An op id is epoch · serial, never used again (the outline: the serial alone).
+    /// An op id consists of epoch and serial and is never reused. In the outline it is only the serial.
     pub(crate) unique_op_ids: bool,
-    /// The basis is frozen before the first adoption (the outline: *dynamic sync quorum*).
+    /// The basis is frozen before the first adoption. The outline has a *dynamic sync quorum* instead.
     pub(crate) frozen_basis: bool,
     /// A manager that restarted needs a fresh epoch.
     pub(crate) fresh_epoch_after_restart: bool,
-    /// The basis unites the tails of the highest epoch alone.
+    /// The basis is the union of only the tails from the highest epoch.
     pub(crate) highest_epoch_only: bool,
     /// An applied index stays within the member's own gap-free prefix.
     pub(crate) checkpoint_within_prefix: bool,
-    /// A commit index is taken only with `pre_epoch == epoch ==` its epoch.
+    /// A commit index is accepted only if both `pre_epoch` and `epoch` equal its epoch.
     pub(crate) commit_index_of_own_epoch: bool,
     /// An item is stored only by a member that has adopted its epoch.
     pub(crate) store_after_adoption: bool,
-    /// Committed means durable on a majority.
+    /// An item commits only when it is durable on a majority.
     pub(crate) commit_on_majority: bool,
-    /// A leader that promised higher stops at once.
+    /// A leader that promises a higher epoch stops leading immediately.
     pub(crate) promise_stops_leader: bool,
-    /// The retract of an adoption spares what is confirmed final.
+    /// An adoption does not retract items that are confirmed as committed.
     pub(crate) retract_spares_final: bool,
-    /// A commit waits for what the item reads, and a basis skips items whose reads it skips.
+    /// An item commits only after its dependencies, and a basis skips the items that depend on skipped items.
     pub(crate) reads_bind: bool,
-    /// Promises and adoptions become durable behind all records emitted before them.
+    /// Promises and adoptions become durable only after all earlier records.
     pub(crate) promise_is_barrier: bool,
-    /// An acknowledgement leaves only when the record is durable.
+    /// An acknowledgement is sent only when the record is durable.
     pub(crate) acknowledge_durable: bool,
-    /// An acknowledgement leaves only if its epoch is still the member's own.
+    /// An acknowledgement is sent only if the member is still in the item's epoch.
     pub(crate) acknowledge_rechecked: bool,
     /// A member that lost its disk counts in no majority.
     pub(crate) wiped_is_new: bool,
-    /// A read counts only answers to a round that started after it arrived.
+    /// A read counts only the replies to a round that started after it arrived.
     pub(crate) numbered_rounds: bool,
 }
 
@@ -64,37 +66,39 @@ impl Rules {
         numbered_rounds: true,
     };
 
-    /// The published outline in its most favourable reading: a member saves `pre_epoch` and `epoch` in one step with the data, only one
-    /// manager has an epoch, and its basis is made once; everything it does not speak of is as in [`Rules::FULL`].
+    /// The published outline in its most favourable reading: a member saves `pre_epoch` and `epoch`
+    /// atomically with the data, each epoch has only one manager, and its basis is computed once. Everything
+    /// that the outline does not specify is as in [`Rules::FULL`].
     pub(crate) const OUTLINE: Self =
         Self { adopt_interrupted: false, promise_before_answer: false, unique_op_ids: false, ..Self::FULL };
 }
 
-/// How far a search goes.
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// Nominations.
+    /// The maximum number of nominations.
     pub(crate) epochs: u8,
-    /// Writes a leader may propose in its epoch.
+    /// The maximum number of writes in one epoch.
     pub(crate) writes: u8,
-    /// Writes in all epochs together.
+    /// The maximum number of writes in all epochs together.
     pub(crate) items: usize,
-    /// A nomination only when the one before leads: enough for some counterexamples, and much smaller.
+    /// Whether a nomination must wait until the previous manager has become leader. This suffices for some
+    /// counterexamples and makes the search much smaller.
     pub(crate) in_turn: bool,
-    /// Crashes of members with something volatile to lose.
+    /// The maximum number of crashes. Only a member with volatile state to lose can crash.
     pub(crate) crashes: u8,
-    /// Disks lost.
+    /// The maximum number of lost disks.
     pub(crate) wipes: u8,
-    /// Reads in all.
+    /// The maximum number of reads.
     pub(crate) reads: u8,
-    /// Members that stop for good.
+    /// The maximum number of members that fail permanently.
     pub(crate) deaths: u8,
-    /// Records wait in a queue before they are durable.
+    /// Whether records are queued before they become durable.
     pub(crate) queue: bool,
 }
 
 impl Bounds {
-    /// Epochs and writes, and nothing else.
+    /// Returns bounds with the given numbers of epochs and writes, and no failures, reads or record queue.
     pub(crate) const fn new(epochs: u8, writes: u8) -> Self {
         Self {
             epochs,

@@ -1,4 +1,4 @@
-//! Running a search: to its end, or to its first violation.
+//! Runs a search, either exhaustively or until the first violation.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(crate) fn exhaust(name: &str, rules: Rules, bounds: Bounds) -> usize {
     states
 }
 
-/// The shortest run that violates one of the named properties; panics if there is none within the bounds.
+/// Returns the shortest run that violates one of `properties`. Panics if there is none within the bounds.
 pub(crate) fn violation(
     name: &str,
     rules: Rules,

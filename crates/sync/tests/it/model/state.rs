@@ -1,26 +1,27 @@
-//! What a state of the model holds.
+//! The state of the model.
 //!
-//! Writes are bounded, so each has a *slot* from the start: `(epoch - 1) · writes + serial - 1`; sets of items are bit sets of slots.
-//! An op id is kept apart from the slot, since the outline gives one op id to different items.
+//! The number of writes is bounded, so each has a fixed *slot*: `(epoch - 1) · writes + serial - 1`. Sets of
+//! items are bit sets of slots. Op ids are stored separately from slots, because the outline assigns the same
+//! op id to different items.
 
 /// A bit set of slots.
 pub(crate) type Items = u8;
 /// A bit set of members.
 pub(crate) type Members = u8;
-/// An op id: epoch · 16 + serial (or a serial alone, if epochs are no part of it). 0 is before the
-/// first item.
+/// An op id: epoch · 16 + serial, or only the serial if `unique_op_ids` is disabled. 0 precedes the first
+/// item.
 pub(crate) type OpId = u8;
 
-/// Members of the group.
+/// The number of members in the group.
 pub(crate) const MEMBERS: usize = 3;
-/// How many make a majority.
+/// The size of a majority.
 pub(crate) const MAJORITY: u32 = 2;
-/// Slots in all: the bound of `epochs · writes`.
+/// The total number of slots, which bounds `epochs · writes`.
 pub(crate) const SLOTS: usize = 8;
-/// Serials in an epoch, and one more.
+/// The maximum number of serials in an epoch, plus one.
 pub(crate) const SERIALS: u8 = 16;
 
-/// What travels. A message stays in the network until it can change nothing any more.
+/// A message, which stays in the network until it can no longer change any state.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Message {
     Gather { epoch: u8 },
@@ -34,7 +35,7 @@ pub(crate) enum Message {
     RoundAnswer { epoch: u8, number: u8, from: u8 },
 }
 
-/// A member's answer to a gather.
+/// A member's reply to a gather.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Answer {
     pub(crate) stands: u8,
@@ -42,7 +43,7 @@ pub(crate) struct Answer {
     pub(crate) tail: Items,
 }
 
-/// What a member does beyond following; gone with a crash.
+/// A member's role, which is lost in a crash.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) enum Role {
     Follower,
@@ -52,7 +53,7 @@ pub(crate) enum Role {
 }
 
 impl Role {
-    /// The epoch of the role; 0 for a follower.
+    /// Returns the epoch of the role, or 0 for a follower.
     pub(crate) const fn epoch(&self) -> u8 {
         match self {
             Self::Follower => 0,
@@ -62,11 +63,11 @@ impl Role {
     }
 }
 
-/// A leader's memory.
+/// A leader's volatile state.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) epoch: u8,
-    /// Items that this leader has to commit: its own, and in the outline the interrupted ones.
+    /// The items that this leader must commit: its own and, in the outline, the interrupted ones.
     pub(crate) open: Items,
     pub(crate) acknowledged: [Members; SLOTS],
     pub(crate) committed: Items,
@@ -86,11 +87,11 @@ pub(crate) struct Member {
     pub(crate) tree: Items,
     // Volatile.
     pub(crate) role: Role,
-    /// The epoch for whose adoption final data has landed in the tree, and which.
+    /// The committed items that were copied into the tree for an adoption, with that adoption's epoch.
     pub(crate) landed: Option<(u8, Items)>,
-    /// A record on its way to the disk: `(epoch, slot)`.
+    /// A record that is not durable yet, as `(epoch, slot)`.
     pub(crate) queued: Option<(u8, u8)>,
-    // What the world did to it.
+    // Injected failures.
     pub(crate) wiped: bool,
     pub(crate) dead: bool,
 }
@@ -111,42 +112,45 @@ impl Member {
     };
 }
 
-/// A read that waits for a majority of its round.
+/// A read that waits for a majority to reply to its round.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct Read {
     pub(crate) member: u8,
     pub(crate) number: u8,
-    /// What was committed when the read arrived: its answer must show all of it.
+    /// The items that were committed when the read arrived. The result must reflect all of them.
     pub(crate) floor: Items,
     pub(crate) answered: Members,
 }
 
-/// What no member knows, but the properties speak of.
+/// Ghost state, which the properties refer to but no member can see.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
 pub(crate) struct Ghost {
-    /// Items that some leader took as committed: acknowledged to a client, or told so by the basis.
+    /// The items that some leader treated as committed, by acknowledging them to a client or by including
+    /// them in its basis.
     pub(crate) committed: Items,
-    /// Items that a leader's basis left out for ever: clients were told so.
+    /// The items that a leader's basis permanently excluded, and whose clients were told that they are
+    /// cancelled.
     pub(crate) cancelled: Items,
-    /// Epochs that were led, as bits; and whether one was led twice.
+    /// The bit set of the epochs that had a leader. `led_twice` is set if an epoch got a leader twice.
     pub(crate) led: u8,
     pub(crate) led_twice: bool,
     pub(crate) stale_read: bool,
 }
 
-/// The whole world.
+/// The global state of the model.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) members: [Member; MEMBERS],
-    /// Sorted, without duplicates.
+    /// The messages in the network, sorted and without duplicates.
     pub(crate) network: Vec<Message>,
-    /// Manager of each epoch from 1 on.
+    /// The manager of each epoch, indexed by epoch from 1.
     pub(crate) managers: [u8; SLOTS + 1],
-    /// The last epoch that was given out.
+    /// The last epoch issued.
     pub(crate) nominated: u8,
-    /// Members above this index are still alike: the symmetry reduction names them in the order of their first deed.
+    /// The members from this index on are still interchangeable. The symmetry reduction numbers members in
+    /// the order of their first action.
     pub(crate) named: u8,
-    /// Slots of each epoch: the bound on its writes.
+    /// The number of slots in each epoch, which bounds its writes.
     pub(crate) writes: u8,
     pub(crate) op_ids: [OpId; SLOTS],
     pub(crate) reads_of: [Items; SLOTS],
@@ -194,12 +198,12 @@ impl State {
         usize::from(self.managers[usize::from(epoch)])
     }
 
-    /// Slots of `items` whose op id satisfies `keep`.
+    /// Returns the slots in `items` whose op id satisfies `keep`.
     pub(crate) fn where_id(&self, items: Items, keep: impl Fn(OpId) -> bool) -> Items {
         slots(items).filter(|slot| keep(self.op_ids[*slot])).fold(0, |set, slot| set | bit(slot))
     }
 
-    /// Puts items into a tree or tail: an op id names one place in it.
+    /// Adds `items` to a tree or tail, replacing any items with the same op ids.
     pub(crate) fn put(&self, into: Items, items: Items) -> Items {
         self.remove(into, items & !into) | items
     }

@@ -1,38 +1,38 @@
-//! What can happen in a state, and what it leads to.
+//! The actions that are possible in a state of the model, and the states that they lead to.
 
 use super::epoch_change;
 use super::rules::{Bounds, Rules};
 use super::state::{MEMBERS, Message, Role, State, bit};
 use super::write;
 
-/// One step of the world.
+/// One transition of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The control plane gives the next epoch to this member.
+    /// The control plane nominates this member for the next epoch.
     Nominate(usize),
-    /// The network delivers a message, perhaps once more.
+    /// The network delivers a message, possibly as a duplicate.
     Deliver(Message, usize),
-    /// The manager makes its basis of the answers it has.
+    /// The manager computes its basis from the replies that it has.
     MakeBasis(usize),
-    /// Final data below the basis lands in a member's tree; it comes from another member's.
+    /// The committed data below the basis is copied from one member's tree to another's.
     Land { to: usize, from: usize },
     /// The leader proposes a write.
     Propose(usize),
-    /// A member's queued record is durable.
+    /// A member's queued record becomes durable.
     Durable(usize),
     /// A client reads at the leader.
     Read(usize),
-    /// The process dies and comes again with what is durable.
+    /// The process crashes and restarts with its durable state.
     Crash(usize),
-    /// A manager that crashed continues within its epoch (against the rules).
+    /// A manager that crashed resumes its epoch, which the full rules forbid.
     Resume(usize),
     /// The disk is lost.
     Wipe(usize),
-    /// The member stops for good.
+    /// The member fails permanently.
     Die(usize),
 }
 
-/// The protocol under rules, within bounds.
+/// The protocol model, with its enabled rules and its bounds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sync {
     pub(crate) rules: Rules,
@@ -40,17 +40,17 @@ pub(crate) struct Sync {
 }
 
 impl Sync {
-    /// Slot of an epoch's write.
+    /// Returns the slot of a write in an epoch.
     pub(crate) fn slot(&self, epoch: u8, write: u8) -> usize {
         usize::from((epoch - 1) * self.bounds.writes + write)
     }
 
-    /// Slots of the epochs below `epoch`.
+    /// Returns the slots of all epochs below `epoch`.
     pub(crate) fn slots_below(&self, epoch: u8) -> u8 {
         ((1_u16 << self.slot(epoch, 0)) - 1) as u8
     }
 
-    /// Everything that may be tried; what changes nothing is dropped by [`Sync::next`].
+    /// Appends all candidate actions. [`Sync::next`] rejects those that change nothing.
     pub(crate) fn candidates(&self, state: &State, actions: &mut Vec<Action>) {
         for message in &state.network {
             match message {
@@ -81,7 +81,7 @@ impl Sync {
         }
     }
 
-    /// The state after an action, if the action can happen and changes anything.
+    /// Returns the state after `action`, or `None` if the action is impossible or changes nothing.
     pub(crate) fn next(&self, state: &State, action: Action) -> Option<State> {
         let mut next = match action {
             Action::Nominate(member) => epoch_change::nominate(self, state, member),
@@ -154,7 +154,8 @@ impl Sync {
     }
 
     fn die(&self, state: &State, member: usize) -> Option<State> {
-        // Not in the last epoch: liveness is asked of a nomination with a live majority.
+        // No member fails after the last nomination, because liveness is required only of a nomination with a
+        // live majority.
         if state.deaths >= self.bounds.deaths || state.nominated >= self.bounds.epochs {
             return None;
         }
@@ -166,14 +167,14 @@ impl Sync {
         Some(next)
     }
 
-    /// Drops messages that can change nothing any more, so that states alike are one.
+    /// Drops the messages that can no longer change any state, so that equivalent states become equal.
     fn prune(&self, state: &mut State) {
         let mut network = std::mem::take(&mut state.network);
         network.retain(|message| self.matters(state, *message));
         state.network = network;
     }
 
-    /// Whether the manager of an epoch may gather in it once more.
+    /// Returns whether the manager of `epoch` may start gathering in it again.
     fn may_resume(&self, state: &State, epoch: u8) -> bool {
         let manager = &state.members[state.manager(epoch)];
         let resumes = state.crashes < self.bounds.crashes || manager.role == Role::Follower;
@@ -225,7 +226,7 @@ impl Sync {
     }
 }
 
-/// What a crash takes.
+/// Discards a member's volatile state, as a crash does.
 fn forget(state: &mut State, member: usize) {
     let after = &mut state.members[member];
     after.role = Role::Follower;
@@ -236,7 +237,7 @@ fn forget(state: &mut State, member: usize) {
     }
 }
 
-/// Notes that a member is told from its like from now on.
+/// Records that `member` is no longer interchangeable with the others, for the symmetry reduction.
 pub(crate) fn name(state: &mut State, member: usize) {
     state.named = state.named.max(u8::try_from(member).expect("three members") + 1);
 }

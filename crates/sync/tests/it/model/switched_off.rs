@@ -1,14 +1,14 @@
-//! Each rule switched off, alone: the search must find what it prevents.
+//! Disables one rule at a time, and checks that the search finds the violation that the rule prevents.
 
 use super::properties::{CANCELLED, COMMITTED, FRESH, ONE_ITEM, ONE_LEADER, PREFIX, READS_KEPT};
 use super::rules::{Bounds, Rules};
 use super::search::violation;
 
-/// Anything that a client or an operator would call lost, or two truths.
+/// The safety properties, whose violation means lost data or conflicting histories.
 const SAFETY: &[&str] = &[COMMITTED, ONE_LEADER, PREFIX, CANCELLED, READS_KEPT];
 
-/// The serial alone as op id: a new epoch gives the id of an item that was cut off to another one; a member that lands final data before
-/// it retracts its own tail erases the namesake, which is committed.
+/// If the op id is only the serial, a new epoch reuses the id of a dropped item. A member that receives
+/// committed data before it retracts its own tail then erases the committed item with that id.
 #[test]
 fn op_id_reuse_catchup_then_retract() {
     let rules = Rules { unique_op_ids: false, ..Rules::FULL };

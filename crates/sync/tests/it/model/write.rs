@@ -1,4 +1,4 @@
-//! Writing in one phase, the commit index, and reads confirmed by a round.
+//! The model's steps for single-phase writes, the commit index, and reads confirmed by a quorum round.
 
 use super::epoch_change::prefix_end;
 use super::state::{Leadership, MAJORITY, Message, Read, Role, SERIALS, State, bit, slots};
@@ -34,7 +34,7 @@ pub(crate) fn propose(model: &Sync, state: &State, leader: usize) -> Option<Stat
     } else {
         state.greatest_id(member.tail | member.tree | leadership.open).max(member.basis_end) + 1
     };
-    // Each write reads what is pending: a later write of the same session does.
+    // Each write depends on all pending ones, as a later write of the same session does.
     next.reads_of[slot] = leadership.open & !leadership.committed;
     let Role::Leading(after) = &mut next.members[leader].role else { return None };
     after.proposed += 1;
@@ -45,7 +45,7 @@ pub(crate) fn propose(model: &Sync, state: &State, leader: usize) -> Option<Stat
     Some(next)
 }
 
-/// A member that may store an item emits the record; without a queue it is durable at once.
+/// Submits the record of an item at a member. Without a record queue, it becomes durable immediately.
 fn emit(model: &Sync, state: &mut State, epoch: u8, slot: u8, at: usize) {
     state.members[at].queued = Some((epoch, slot));
     if !model.bounds.queue {
@@ -75,7 +75,7 @@ fn become_durable(model: &Sync, state: &mut State, at: usize) {
     }
 }
 
-/// The acknowledgement of a stored item: a message, or at the leader its own count.
+/// Acknowledges a stored item: a follower sends a message, and the leader counts itself directly.
 fn answer(model: &Sync, state: &mut State, epoch: u8, slot: u8, from: usize) {
     if let Role::Leading(leadership) = state.members[from].role
         && leadership.epoch == epoch
@@ -119,7 +119,8 @@ pub(crate) fn acknowledge(
     Some(next)
 }
 
-/// The leader counts an acknowledgement, and commits what a majority holds with all that it reads.
+/// Counts an acknowledgement at the leader, and commits the items that a majority stores and whose
+/// dependencies are committed.
 fn count(model: &Sync, state: &mut State, slot: u8, from: usize, leader: usize) {
     let (op_ids, reads_of) = (state.op_ids, state.reads_of);
     let Role::Leading(leadership) = &mut state.members[leader].role else { return };
@@ -142,7 +143,7 @@ fn count(model: &Sync, state: &mut State, slot: u8, from: usize, leader: usize) 
     }
     let (epoch, point, committed) = (leadership.epoch, leadership.point, leadership.committed);
     for slot in slots(committed) {
-        // More acknowledgements of a committed item say nothing.
+        // Acknowledgements no longer matter once an item is committed.
         leadership.acknowledged[slot] = 0;
     }
     state.ghost.committed |= committed;
@@ -190,7 +191,8 @@ pub(crate) fn round(state: &State, epoch: u8, number: u8, to: usize) -> Option<S
     (next != *state).then_some(next)
 }
 
-/// An answer of the round; with a majority the read is answered from what the leader knows as committed.
+/// Handles a reply to a read round. With a majority, the read is served from the items that the leader knows
+/// to be committed.
 pub(crate) fn round_answer(
     model: &Sync,
     state: &State,

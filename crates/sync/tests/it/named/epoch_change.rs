@@ -1,4 +1,4 @@
-//! Changes of epoch: promises, the basis, adoption.
+//! Counterexamples for epoch changes: promises, the basis and adoption.
 
 use kvorum_sync::{
     Config, Digest, Durable, Gather, Input, Membership, Message, OpId, Outcome, Promise, Promised,
@@ -8,7 +8,8 @@ use kvorum_sync::{
 use super::bites;
 use crate::group::{Group, config, epoch, item, op, store};
 
-/// X is on A and B and acknowledged; A stops; C manages with B: X is interrupted; B stops and A returns.
+/// Item X is on A and B and is acknowledged. A stops, and C becomes manager with B, so X is interrupted. Then
+/// B stops and A returns. Returns whether X survives.
 fn interrupted_write_survives(config: &Config) -> bool {
     let mut group = Group::led(config);
     group.cut_off(3);
@@ -36,7 +37,8 @@ fn outline_loses_interrupted() {
 
 #[test]
 fn op_id_reuse_catchup_then_retract() {
-    // A was cut off holding an item that became final elsewhere; it fetches the final data first and adopts afterwards.
+    // A member is cut off while it holds an item that is committed elsewhere. It fetches the committed data
+    // first and adopts afterwards.
     bites(Rule::KeepConfirmed, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(3)));
@@ -50,7 +52,7 @@ fn op_id_reuse_catchup_then_retract() {
         group.heal();
         group.settle();
         assert!(group.member(1).committed.contains(&first) && group.member(1).committed.contains(&second));
-        // The third member's disk holds both above a low applied index, in an older epoch.
+        // Make member 2's disk hold both items above a low applied index, in an older epoch.
         group.crash(2);
         group.member(2).durable = Durable {
             promise: group.members[&store(1)].durable.promise,
@@ -75,7 +77,8 @@ fn op_id_reuse_catchup_then_retract() {
 fn basis_remade_in_same_epoch() {
     bites(Rule::FrozenBasis, |config| {
         let mut group = Group::led(config);
-        // An item that only the first member has; its answer comes after the basis of the two others was adopted by one of them.
+        // Only member 1 has the item. Its reply arrives after the basis from the other two members was
+        // adopted by one of them.
         group.cut_off(1);
         let lonely = group.propose(1, &[]).unwrap();
         group.run();
@@ -152,7 +155,8 @@ fn stale_epoch_takes_commit_index() {
 
 #[test]
 fn promise_overtakes_queued_write() {
-    // The third member has an acknowledged item's record queued; its answer to a gather must wait for it and tell of it.
+    // Member 3 has the record of an item queued. Its reply to a gather must wait for that record and include
+    // the item.
     bites(Rule::PromiseBehindWrites, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(2)));
@@ -163,7 +167,8 @@ fn promise_overtakes_queued_write() {
         group.cut_off(1);
         group.nominate(2, 2, &[1, 2, 3]);
         group.run();
-        // Nothing is durable at the third member: an answer now would be a promise, and a tail, that power loss takes back.
+        // Nothing is durable on member 3, so a reply now would report a promise and a tail that a power
+        // failure could undo.
         group.replica(2).epoch() == epoch(1)
     });
 }

@@ -1,5 +1,5 @@
-//! The counterexamples behind the rules: the sound core holds, the core with the rule switched off
-//! fails.
+//! The counterexamples that motivate the rules. Each scenario passes with its rule enabled and fails with it
+//! disabled.
 
 mod epoch_change;
 mod reading;
@@ -10,7 +10,7 @@ use kvorum_sync::{Config, Rule};
 
 use crate::group::{config, without};
 
-/// Runs a scenario with the rule on and with it off: it must hold, and must break.
+/// Asserts that a scenario passes with `rule` enabled and fails with it disabled.
 fn bites(rule: Rule, holds: impl Fn(&Config) -> bool) {
     assert!(holds(&config()), "the sound core fails");
     assert!(!holds(&without(rule)), "{rule:?} switched off is not noticed");

@@ -1,4 +1,4 @@
-//! Reads, and what clients are told.
+//! Counterexamples for reads and for the outcomes reported to clients.
 
 use kvorum_sync::{
     Config, Effect, Input, KeyHash, KeyState, Message, OpId, Outcome, Proposal, ReadAnswer, ReadScope,
@@ -17,7 +17,8 @@ fn late_read_round_answer() {
             group.network.iter().position(|(_, _, message)| matches!(message, Message::Ping { .. })).unwrap();
         let (_, to, message) = group.network.remove(ping).unwrap();
         group.network.clear();
-        // A member answers the round; then the leader is deposed unaware, and only afterwards the second read arrives.
+        // A member replies to the round. Then the leader is deposed without noticing, and only afterwards
+        // does the second read arrive.
         group.input(to.0, Input::Message { from: store(1), message });
         let pong = group.network.pop_back().unwrap();
         group.cut_off(1);
@@ -41,7 +42,7 @@ fn word_for_another_epoch() {
         group.nominate(2, 2, &[1, 2, 3]);
         group.run();
         assert!(group.leads(1) && group.leads(2));
-        // The read came after the change of leaders, and went to the former one.
+        // The read arrived after the leader changed, and was forwarded to the former leader.
         let word = group.replica(3).confirmation().unwrap();
         !group.replica(1).is_confirmed(word, &[])
     });
@@ -100,7 +101,7 @@ fn failed_setnx_rests_on_cancelled_write() {
         group.heal();
         group.network.clear();
         group.told(1);
-        // SETNX fails because of the pending item: its reply waits for that item's fate.
+        // `SETNX` fails because of the pending item, so its reply must wait for that item's outcome.
         group.input(1, Input::Read { token: Token(9), rests_on: ShortList::one(pending) });
         group.run();
         let early = group.told(1).contains(&"read 9 ready".to_owned());
@@ -123,7 +124,8 @@ fn failed_setnx_rests_on_cancelled_write() {
 
 #[test]
 fn unknown_retried_by_cluster_client() {
-    // A deposed leader tells kept or retracted exactly; what it cannot know it says as such, never as a refusal, which libraries repeat.
+    // A deposed leader reports an item as kept or retracted only if that is certain. Otherwise it reports an
+    // unknown outcome, and never a refusal, which client libraries retry.
     bites(Rule::UnknownIsNoRefusal, |config| {
         let mut group = Group::led(config);
         group.cut_off(1);
@@ -133,7 +135,7 @@ fn unknown_retried_by_cluster_client() {
         group.run();
         group.propose(2, &[]).unwrap();
         group.settle();
-        // The gap is filled by a delta, which does not name every final item.
+        // Force the gap to be filled by a delta, which does not list every committed item.
         group.member(2).told.clear();
         group.input(2, Input::GcWatermarks { floor: op(2, 1), gc_floor: OpId::ZERO });
         group.input(3, Input::GcWatermarks { floor: op(2, 1), gc_floor: OpId::ZERO });
@@ -156,8 +158,8 @@ fn a_refusal_is_surely_not_executed() {
     assert!(group.network.is_empty());
 }
 
-/// Follower reads were numbered from 1 after each restart. A late answer to an old read was taken
-/// for that of another key, and the follower missed a value.
+/// Regression: follower reads were numbered from 1 after each restart. A late reply to an old read was
+/// mistaken for the reply about another key, and the follower missed a value.
 #[test]
 fn an_answer_to_an_earlier_run_is_not_taken_for_another() {
     let mut group = Group::led(&config());
@@ -172,7 +174,7 @@ fn an_answer_to_an_earlier_run_is_not_taken_for_another() {
     group.run();
     group.told(3);
     group.input(3, asks(2, 2));
-    // The leader's answer to the first read, for which no client waits any more.
+    // The leader's late reply to the first read, whose client is gone.
     let late = ReadAnswer { epoch: epoch(1), id: 1, keys: ShortList::one(KeyState::default()) };
     group.input(3, Input::Message { from: store(1), message: Message::ReadAnswer(Box::new(late)) });
     assert!(group.told(3).is_empty(), "the second read has no answer yet");

@@ -1,4 +1,4 @@
-//! Who counts: wiped and cut disks, and the list of members.
+//! Counterexamples for which members count in a majority: wiped disks, truncated logs and membership changes.
 
 use kvorum_sync::{Durable, Members, OpId, Register, ReplicaState, Rule};
 
@@ -7,7 +7,7 @@ use crate::group::{Group, config, epoch, store};
 
 #[test]
 fn wiped_disk_same_id_votes() {
-    // X is on A and B; B's disk is wiped and comes back under its old number, in a state that says so.
+    // Item X is on A and B. B's disk is wiped, and B returns under its old id, marked as rebuilding.
     bites(Rule::RebuildingCountsNot, |config| {
         let mut group = Group::led(config);
         group.cut_off(3);
@@ -22,7 +22,7 @@ fn wiped_disk_same_id_votes() {
         group.start(2);
         group.nominate(3, 2, &[1, 2, 3]);
         group.settle();
-        // Without the member that has X, no replica may lead.
+        // No replica may become leader without the member that has X.
         !group.leads(3)
     });
 }
@@ -44,7 +44,8 @@ fn a_wiped_disk_under_a_new_number_counts_in_no_majority() {
 
 #[test]
 fn power_cycle_in_written() {
-    // A weaker durability class: the log of the second member was cut by power loss, and lacks an acknowledged item.
+    // In a weaker durability class, a power failure truncates member 2's log, which loses an acknowledged
+    // item.
     bites(Rule::CutLogRebuilds, |config| {
         let mut group = Group::led(config);
         group.cut_off(3);
@@ -69,7 +70,7 @@ fn late_led_report_two_adds() {
     let (first, _) = register.nominate(epoch(0), members(&[1, 2, 3, 4])).unwrap();
     let (second, membership) = register.nominate(epoch(0), members(&[1, 2, 3, 5])).unwrap();
     assert_eq!(membership.old, members(&[1, 2, 3]), "until the last nomination leads, old stays old");
-    // The first manager's report comes late: {1, 2, 3, 4} never becomes current beside {1, 2, 3, 5}.
+    // The first manager's report arrives late. {1, 2, 3, 4} must not become current alongside {1, 2, 3, 5}.
     assert!(!register.led(first));
     assert!(register.led(second));
     assert_eq!(register.current(), &members(&[1, 2, 3, 5]));

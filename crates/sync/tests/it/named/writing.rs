@@ -74,7 +74,8 @@ fn an_acknowledgement_needs_the_promise_when_the_item_is_durable() {
 
 #[test]
 fn late_duplicate_after_gc() {
-    // A late duplicate of a write whose key was deleted since, and whose tombstone is gone, must not come back.
+    // A late duplicate of a write must not resurrect a key that was deleted since and whose tombstone was
+    // purged.
     bites(Rule::NotStoredBelowApplied, |config| {
         let mut group = Group::led(config);
         let old = group.propose(1, &[]).unwrap();
