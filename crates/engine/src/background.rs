@@ -1,4 +1,4 @@
-//! The store's own threads: one syncs what the log has only written, one flushes, one compacts.
+//! The background threads of a store: one syncs the log, one flushes memtables, and one compacts tables.
 
 use crate::error::{Error, Result};
 use crate::store::Shared;
@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often the log is looked after: what was `Written` is synced within a second.
+/// The interval of log maintenance, which ensures that `Written` data is synced within a second.
 const LOG_TURN: Duration = Duration::from_millis(500);
-/// How often the flusher looks without having been woken.
+/// How often the flush thread checks for work when it is not woken.
 const FLUSH_TURN: Duration = Duration::from_secs(1);
-/// How often the compactor does: floors rise and entries expire without a write.
+/// How often the compaction thread checks for work when it is not woken. Floors can rise and entries can
+/// expire without a write.
 const COMPACTION_TURN: Duration = Duration::from_secs(2);
-/// Wait after a failed flush: doubled each time.
+/// The initial delay after a failed flush or compaction. It doubles with each failure.
 const BACK_OFF_MIN: Duration = Duration::from_millis(50);
 const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 
@@ -36,7 +37,7 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Waits until the threads have ended, after they were asked to.
+    /// Waits for the threads to exit. They must already have been asked to stop.
     pub(crate) fn join(self) {
         for thread in self.threads {
             if thread.join().is_err() {
@@ -57,7 +58,7 @@ fn keep_log(shared: &Shared) {
     }
 }
 
-/// Looks how much is free on the device: writes may have to be refused, and space is held back or given up.
+/// Checks the free disk space, updates write admission, and grows or releases the ballast file.
 pub(crate) fn look_at_space(shared: &Shared) {
     let Ok(free) = shared.parts.fs.free_bytes(&shared.path) else { return };
     let now = shared.parts.clock.monotonic();
@@ -74,7 +75,7 @@ fn flush(shared: &Shared) {
                 back_off = BACK_OFF_MIN;
                 shared.signals.flush_wanted();
             }
-            // Reads continue; there is nothing to be done before the store is reopened.
+            // Reads continue, but nothing can be flushed until the store is reopened.
             Err(Error::Poisoned { .. }) => {}
             Err(error) => {
                 tracing::warn!(event = "flush_failed", %error, retry_ms = u64::try_from(back_off.as_millis()).unwrap_or(u64::MAX), "a flush failed and is tried again");
@@ -88,7 +89,7 @@ fn flush(shared: &Shared) {
     }
 }
 
-/// One turn of flushing, if there is a reason for it. Answers whether there may be more to do.
+/// Runs one flush if one is needed. Returns whether there may be more to do.
 pub(crate) fn turn(shared: &Shared) -> Result<bool> {
     let flushed = shared.flush_some()?;
     if flushed {

@@ -1,7 +1,8 @@
-//! Space that is held back on the device, as a file that can be removed. The reserve of the
-//! settings keeps this store from filling its device; other programs may fill it all the same. Then
-//! nothing could be deleted any more either, because that, too, writes: tombstones, tables without
-//! what they hide, the edit that removes the old ones.
+//! The ballast file, which reserves disk space that can be released when the disk is full.
+//!
+//! The configured reserve keeps this store from filling the disk, but other programs may still fill it.
+//! Deleting data would then be impossible, because it also needs writes: tombstones, rewritten tables, and
+//! the manifest edit that removes the old tables.
 
 use crate::error::Error;
 use crate::fs::Fs;
@@ -11,15 +12,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 const NAME: &str = "BALLAST";
-/// It takes one part in so many of the reserve.
+/// The size of the ballast is the disk reserve divided by this number.
 const PART: u64 = 4;
-/// It is made whole again once so many reserves are free.
+/// The ballast is restored to its full size once the free space exceeds this multiple of the reserve.
 const REFILL_RESERVES: u64 = 2;
 
-/// So long after it was given up, what is free then is held back again.
+/// The time after the release of the ballast after which any free space is reserved again.
 const USED_FOR: Duration = Duration::from_secs(60);
 
-/// Whether space is needed to free space.
+/// Tracks whether the ballast must be released so that space can be reclaimed.
 #[derive(Default)]
 pub(crate) struct Ballast {
     is_wanted: AtomicBool,
@@ -27,19 +28,21 @@ pub(crate) struct Ballast {
 }
 
 impl Ballast {
-    /// Something was deleted on a full device. Not released before: the program that fills the
-    /// device would take that space, too.
+    /// Requests the release of the ballast, because data was deleted on a full disk. It is not released
+    /// earlier, because the program that is filling the disk would take that space too.
     pub(crate) fn want(&self) {
         self.is_wanted.store(true, Relaxed);
     }
 
-    /// A flush or a compaction failed. Without space for them the log would grow with every opening, and what was deleted would never free any.
+    /// Requests the release of the ballast if a flush or compaction failed for lack of space. Otherwise the
+    /// log would grow with every restart, and deletions would never free any space.
     pub(crate) fn want_after(&self, error: &Error) {
         if error.is_full() {
             self.want();
         }
     }
-    /// Makes the file when plenty of the device is free, and gives it up when nothing is and something was deleted.
+    /// Creates the file when there is plenty of free space. Releases it when the disk is nearly full and a
+    /// release was requested.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
         if free < reserve_bytes / PART {
             let mut given_up = self.given_up.lock();
@@ -55,7 +58,7 @@ impl Ballast {
     }
 }
 
-/// Removes the file if hardly anything else is free.
+/// Removes the file if the disk is nearly full.
 pub(crate) fn release_if_short(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
     let file = path.join(NAME);
     let is_short = fs.free_bytes(path).is_ok_and(|free| free < reserve_bytes / PART);
@@ -64,8 +67,9 @@ pub(crate) fn release_if_short(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
     }
 }
 
-/// Holds back what is free, up to the usual size: at an opening, as others may fill the device at once, and when the store closes, for the next opening,
-/// which needs a manifest and a segment of the log before it may remove anything.
+/// Reserves the free space, up to the usual size of the ballast. Called on open, because other programs may
+/// fill the disk at any time, and on close, because the next open must write a manifest and a log segment
+/// before it may remove anything.
 pub(crate) fn hold_back_what_is_free(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
     if let Ok(free) = fs.free_bytes(path) {
         hold_back(fs, path, reserve_bytes, free);
@@ -81,7 +85,7 @@ fn hold_back(fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64) {
     }
 }
 
-/// Lets the file take up to `whole` bytes, if so many are free.
+/// Grows the file to `whole` bytes, or as far as the free space allows.
 fn grow(fs: &dyn Fs, path: &Path, whole: u64, free: u64) -> std::io::Result<()> {
     let file = if fs.exists(path)? { fs.open(path, true)? } else { fs.create(path)? };
     let held = file.len()?;
@@ -89,6 +93,6 @@ fn grow(fs: &dyn Fs, path: &Path, whole: u64, free: u64) -> std::io::Result<()> 
         return Ok(());
     }
     let most = whole.min(held + free);
-    // Not all that counts as free can be had on every file system.
+    // On some file systems, not all of the space that is reported as free can be allocated.
     file.allocate(most).or_else(|_| file.allocate(held + (most - held) / 2))
 }

@@ -1,6 +1,6 @@
-//! A batch: operations on any trees of a store that happen together or not at all.
+//! Write batches: operations on any trees of a store that are applied atomically.
 //!
-//! The operations are encoded as they come, so that the finished batch *is* the record of the log.
+//! Operations are encoded as they are added, so the finished batch *is* the log record.
 
 use crate::checksum::key_hash;
 use crate::error::{Error, Result};
@@ -9,36 +9,38 @@ use crate::tree::{Tree, TreeState};
 use crate::types::{KEY_BYTES_MAX, Kind, Space, Version};
 use std::sync::Arc;
 
-/// What may be beside a value or a tombstone.
+/// Metadata stored with a value or a tombstone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Attributes {
-    /// When it expires, in the caller's unit of time; the store only carries it along until an expiry floor passes it.
+    /// The expiry time, in the caller's unit of time. The store ignores it until the expiry floor passes it.
     pub expires_at: Option<u64>,
-    /// Opaque.
+    /// A byte that the store does not interpret.
     pub tag: u8,
 }
 
-/// What a batch that deletes may add: the caller's own accounts, such as its time or a replication log's entry.
+/// The number of bytes that a deleting batch may add for the caller's bookkeeping, such as a timestamp or a
+/// replication log entry.
 const FREES_BESIDE_BYTES_MAX: u64 = 4 << 10;
 
-/// Operations that happen together or not at all, over any trees of one store.
+/// Operations on any trees of one store that are applied atomically.
 ///
-/// Nothing is checked before [`Store::write`](crate::Store::write), which refuses the whole batch if any operation is over a limit.
+/// Limits are not enforced until [`Store::write`](crate::Store::write), which rejects the whole batch if any
+/// operation exceeds one.
 #[derive(Default)]
 pub struct Batch {
     pub(crate) record: Vec<u8>,
     pub(crate) operations: u64,
     pub(crate) trees: Vec<BatchTree>,
-    /// Hashes of its keys, one for each operation on a key, in order.
+    /// The key hash of each operation that has a key, in order.
     pub(crate) hashes: Vec<u64>,
-    /// For each hash the place of its tree in `trees`.
+    /// For each hash, the index of its tree in `trees`.
     pub(crate) hashed_trees: Vec<u32>,
     pub(crate) longest_value: u64,
     pub(crate) error: Option<Error>,
-    /// Bytes of what it adds, and of the keys that it deletes.
+    /// The bytes that the batch adds, and the bytes of the keys that it deletes.
     added_bytes: u64,
     deleted_bytes: u64,
-    /// Trees without a history take what is at or below their floor, too.
+    /// Whether trees without history accept versions at or below their floor. Set by `take_over`.
     pub(crate) takes_over: bool,
     last: record::Last,
 }
@@ -46,19 +48,19 @@ pub struct Batch {
 /// One tree that a batch touches.
 pub(crate) struct BatchTree {
     pub(crate) state: Arc<TreeState>,
-    /// The lowest version written or retracted: nothing at or below the floor may be.
+    /// The lowest version that is written or retracted. It must be above the floor.
     pub(crate) lowest: Version,
-    /// Whether it holds a clear.
+    /// Whether the batch contains a clear of this tree.
     pub(crate) clears: bool,
 }
 
 impl Batch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new() -> Batch {
         Batch::default()
     }
 
-    /// An empty batch with memory for operations of so many [bytes](Batch::bytes).
+    /// Creates an empty batch with the given capacity in [bytes](Batch::bytes).
     pub fn with_capacity(bytes: usize) -> Batch {
         Batch { record: Vec::with_capacity(bytes), ..Batch::default() }
     }
@@ -69,17 +71,18 @@ impl Batch {
         self.add(tree, (Space::Data, Kind::Value), key, version, value, attributes);
     }
 
-    /// Says that the key does not exist at a version.
+    /// Writes a tombstone for the key at a version.
     pub fn delete(&mut self, tree: &Tree, key: &[u8], version: Version, attributes: Attributes) {
         self.add(tree, (Space::Data, Kind::Tombstone), key, version, &[], attributes);
     }
 
-    /// Takes back what was written of exactly this key and version. A later write of the same pair lives.
+    /// Retracts the write of exactly this key and version. A later write of the same pair is not affected.
     pub fn retract(&mut self, tree: &Tree, key: &[u8], version: Version) {
         self.add(tree, (Space::Data, Kind::Retract), key, version, &[], Attributes::default());
     }
 
-    /// Deletes the whole tree up to a version, in constant time. Writes of this batch at the same version live.
+    /// Deletes the whole tree up to a version, in constant time. Writes of this batch at the same version are
+    /// kept.
     pub fn clear(&mut self, tree: &Tree, version: Version) {
         self.add_clear(tree, Kind::Clear, version, 0);
     }
@@ -91,7 +94,7 @@ impl Batch {
         self.add_clear(tree, Kind::Clear, version, record::CLEAR_BELOW_TAG);
     }
 
-    /// Takes back a clear of this version.
+    /// Retracts a clear of this version.
     pub fn retract_clear(&mut self, tree: &Tree, version: Version) {
         self.add_clear(tree, Kind::Retract, version, 0);
     }
@@ -102,25 +105,27 @@ impl Batch {
         self.trees[index].clears = true;
     }
 
-    /// Leaves a note: opaque bytes under a version, apart from the keys, until [`Tree::retain_notes_from`] releases it.
+    /// Stores a note: opaque bytes indexed by version, separate from the keys. It is kept until
+    /// [`Tree::retain_notes_from`] releases it.
     pub fn note(&mut self, tree: &Tree, version: Version, note: &[u8]) {
         self.longest_value = self.longest_value.max(note.len() as u64);
         self.add(tree, (Space::Notes, Kind::Note), &[], version, note, Attributes::default());
     }
 
-    /// Takes back the note of this version.
+    /// Retracts the note of this version.
     pub fn retract_note(&mut self, tree: &Tree, version: Version) {
         self.add(tree, (Space::Notes, Kind::Retract), &[], version, &[], Attributes::default());
     }
 
-    /// What it writes is taken over from another copy of a tree: in a tree without a history
-    /// ([`TreeSettings::newest_only`](crate::TreeSettings::newest_only)) it may be as old as
-    /// tombstones that were purged. The caller knows that it was not deleted; the store can't.
+    /// Marks the batch as data copied from another replica of a tree. A tree without history
+    /// ([`TreeSettings::newest_only`](crate::TreeSettings::newest_only)) then accepts versions as old as
+    /// tombstones that were already purged. The caller must know that the data was not deleted, because the
+    /// store cannot check this.
     pub fn take_over(&mut self) {
         self.takes_over = true;
     }
 
-    /// Empties it for the next use: its memory stays, so that a batch that is used again and again allocates nothing.
+    /// Empties the batch but keeps its memory, so that reusing it does not allocate.
     pub fn reset(&mut self) {
         let Batch {
             record,
@@ -143,22 +148,22 @@ impl Batch {
         (*added_bytes, *deleted_bytes, *takes_over) = (0, 0, false);
     }
 
-    /// Whether it deletes, and adds hardly anything beside: a full device takes it.
+    /// Returns whether the batch deletes data and adds very little. Such a batch is accepted on a full disk.
     pub(crate) fn frees(&self) -> bool {
         self.deleted_bytes > 0 && self.added_bytes <= FREES_BESIDE_BYTES_MAX + self.deleted_bytes * 2
     }
 
-    /// Whether nothing is in it.
+    /// Returns whether the batch has no operations.
     pub fn is_empty(&self) -> bool {
         self.operations == 0
     }
 
-    /// How many operations are in it: as many sequences it takes.
+    /// Returns the number of operations. Each takes one sequence number.
     pub fn len(&self) -> usize {
         usize::try_from(self.operations).unwrap_or(usize::MAX)
     }
 
-    /// Its size in the log, in bytes.
+    /// Returns the size of the batch in the log, in bytes.
     pub fn bytes(&self) -> usize {
         self.record.len()
     }
@@ -184,7 +189,7 @@ impl Batch {
         }
         let index = self.tree_index(tree);
         let entry = &mut self.trees[index];
-        // A note is no entry of the history: floors don't concern it.
+        // Notes are not part of the history, so floors do not apply to them.
         if space != Space::Notes {
             entry.lowest = entry.lowest.min(version);
         }
@@ -204,7 +209,7 @@ impl Batch {
     }
 
     fn tree_index(&mut self, tree: &Tree) -> usize {
-        // Nearly always the tree of the operation before.
+        // Search from the end: this is nearly always the tree of the previous operation.
         if let Some(index) = self.trees.iter().rposition(|t| Arc::ptr_eq(&t.state, tree.state())) {
             return index;
         }

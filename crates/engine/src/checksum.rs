@@ -3,8 +3,8 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// The checksum of a block: over its bytes, and over where it belongs, so that a read that was misdirected to another place or file
-/// is found as surely as a flipped bit.
+/// Computes the checksum of a block. It covers the file id and offset as well as the bytes, so a misdirected
+/// read is detected as reliably as a flipped bit.
 pub(crate) fn block_checksum(file_id: u64, offset: u64, bytes: &[u8]) -> u64 {
     let mut index = [0; 16];
     let (id, at) = index.split_at_mut(8);
@@ -13,14 +13,14 @@ pub(crate) fn block_checksum(file_id: u64, offset: u64, bytes: &[u8]) -> u64 {
     xxh3_64(bytes).wrapping_add(xxh3_64(&index))
 }
 
-/// The hash of a key that hot rows, filters and in-block buckets share: a lookup takes it once for all of them.
-/// Callers need it for [`Store::load_early`](crate::Store::load_early).
+/// Hashes a key. Hot rows, filters and in-block hash buckets share this hash, so a lookup computes it only
+/// once. Callers need it for [`Store::load_early`](crate::Store::load_early).
 #[inline]
 pub fn key_hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
-/// The hash of a whole file, taken while it is written or read in order.
+/// Computes the hash of a whole file while it is written or read sequentially.
 pub(crate) struct FileHasher(Box<Xxh3>);
 
 impl FileHasher {

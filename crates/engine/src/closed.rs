@@ -1,11 +1,13 @@
-//! The mark of a clean shutdown: a file that says how far the log reached, durably, and has a copy of the manifest.
+//! The clean-shutdown marker: a file that records how far the log is durable, and contains a copy of the
+//! manifest.
 //!
 //! ```text
 //! CLOSED = "log reaches " · sequence · space · crc32c of what is before it in hex · line feed · a manifest of one edit, the whole state
 //! ```
-//! Without it nothing outside the log vouches for its last group: damage there looks like the torn end of a crash. It is beside the manifest, as the log may
-//! lie on another device. It stays true when the store is opened again, also by a program that does not know it: a durable log never becomes shorter. The copy is
-//! for salvage, when no manifest is left; by then it may be outdated.
+//! Without the marker, damage to the last group of the log looks like a tail torn by a crash. The marker is
+//! stored next to the manifest, because the log may be on another device. It remains valid after the store is
+//! reopened, even by a release that ignores it, because a durable log never becomes shorter. The copy of the
+//! manifest is used for salvage when no other manifest is left; it may be outdated by then.
 
 use crate::error::{Error, Result};
 use crate::fs::Fs;
@@ -21,7 +23,7 @@ fn line(reaches: Sequence) -> String {
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// Leaves the mark. Everything up to `reaches` is durable in the log.
+/// Writes the clean-shutdown marker. The log must be durable up to `reaches`.
 pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[Change]) -> Result<()> {
     if is_mutated(Mutation::ClosedUnmarked) {
         return Ok(());
@@ -29,13 +31,14 @@ pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[C
     let line = line(reaches);
     let whole = [line.as_bytes(), &copy_of(state)?].concat();
     match write_whole(fs, path, NAME, &whole) {
-        // The line may find space where the copy does not.
+        // The first line may fit on a disk that has no space for the copy of the manifest.
         Err(error) if error.is_full() => write_whole(fs, path, NAME, line.as_bytes()),
         written => written,
     }
 }
 
-/// How far the log reaches at least; 0 without a mark. One that is damaged vouches for nothing, and is no damage of the store.
+/// Returns the sequence that the log is known to reach, or 0 if there is no marker. A damaged marker is
+/// ignored and does not count as damage to the store.
 pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
     let file = path.join(NAME);
     if !fs.exists(&file).map_err(|e| Error::io("look for", &file, e))? {
@@ -55,7 +58,7 @@ pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
     Ok(marked.unwrap_or(0))
 }
 
-/// The manifest as of the last clean shutdown, as far as it can be read.
+/// Returns the copy of the manifest from the last clean shutdown, if it can be read.
 pub(crate) fn copied_manifest(fs: &dyn Fs, path: &Path) -> Option<Vec<u8>> {
     let content = read_whole(fs, &path.join(NAME), MANIFEST_BYTES_MAX).ok()?;
     let line = content.iter().position(|&byte| byte == b'\n')?;

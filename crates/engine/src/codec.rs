@@ -1,16 +1,18 @@
-//! Reading and writing the small pieces that every format is made of: little-endian integers, varints, slices. Reading never
-//! panics and never goes past the end: a short input is `None`, which the caller turns into an error with file and offset.
+//! Encoding and decoding of the primitives of all file formats: little-endian integers, varints and slices.
+//!
+//! Decoding never panics or reads past the end. Truncated input yields `None`, which the caller turns into an
+//! error with the file and offset.
 
 #![warn(clippy::indexing_slicing)]
 
-/// Whether all bytes are zero. Recovery asks this of megabytes of reserved space, and a comparison of slices is
-/// many times faster than a loop that stops at the first other byte.
+/// Returns whether all bytes are zero. Recovery checks megabytes of preallocated space, and comparing slices
+/// is many times faster than a loop that stops at the first non-zero byte.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
 
-/// A position in bytes that came from disk.
+/// A cursor over bytes that were read from disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
@@ -22,7 +24,7 @@ impl<'a> Reader<'a> {
         Reader { bytes, position: 0 }
     }
 
-    /// Starts in the middle; a position past the end reads nothing.
+    /// Creates a reader at `position`. If that is past the end, all reads return `None`.
     pub(crate) fn at(bytes: &'a [u8], position: usize) -> Reader<'a> {
         Reader { bytes, position }
     }
@@ -58,7 +60,7 @@ impl<'a> Reader<'a> {
         self.slice(N)?.try_into().ok()
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     #[inline]
     pub(crate) fn slice(&mut self, len: usize) -> Option<&'a [u8]> {
         let end = self.position.checked_add(len)?;
@@ -67,7 +69,7 @@ impl<'a> Reader<'a> {
         Some(slice)
     }
 
-    /// A varint (LEB128: seven bits a byte, low first, the high bit says that more follow).
+    /// Reads a varint (LEB128: seven bits per byte, low bits first, high bit set if more bytes follow).
     #[inline]
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let first = self.u8()?;
@@ -90,13 +92,13 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A varint that counts things in memory.
+    /// Reads a varint as a `usize`.
     #[inline]
     pub(crate) fn varint_len(&mut self) -> Option<usize> {
         usize::try_from(self.varint()?).ok()
     }
 
-    /// Bytes behind their length as a varint.
+    /// Reads a slice that is prefixed with its length as a varint.
     pub(crate) fn prefixed(&mut self) -> Option<&'a [u8]> {
         let len = self.varint_len()?;
         self.slice(len)
@@ -113,7 +115,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends bytes behind their length.
+/// Appends a slice, prefixed with its length as a varint.
 pub(crate) fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

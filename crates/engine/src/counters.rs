@@ -1,13 +1,13 @@
-//! What the store counts as it works; [`StoreStats`](crate::StoreStats) shows it.
+//! Internal counters, reported through [`StoreStats`](crate::StoreStats).
 
 use crate::types::Kind;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counted since the store was opened.
+/// Totals since the store was opened.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) batches: AtomicU64,
-    /// Bytes of the batches' records: what the callers gave, in the form of the log.
+    /// The total size of all written batches, as encoded in the log.
     pub(crate) record_bytes: AtomicU64,
     pub(crate) late: AtomicU64,
     pub(crate) retracts: AtomicU64,
@@ -16,7 +16,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Counts an operation. Under the writer's lock, so a plain load and store do.
+    /// Counts an operation. The caller holds the writer lock, so a plain load and store suffice.
     pub(crate) fn operation(&self, kind: Kind, late: bool) {
         let add = |counter: &AtomicU64| counter.store(counter.load(Relaxed) + 1, Relaxed);
         if late {

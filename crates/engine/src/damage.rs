@@ -1,5 +1,5 @@
-//! The files in which reads have found damage. A failed read tells only its own caller; this record
-//! lets the owner of the store report the damage and replace the tree.
+//! Tracks the files in which reads have found damage. A failed read reports the error only to its own caller;
+//! this record lets the owner of the store report the damage and replace the tree.
 
 use crate::error::{Error, Result};
 use parking_lot::Mutex;
@@ -8,12 +8,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The most files that are recorded. Damage in others is recorded when it is found again.
+/// The maximum number of recorded files. Damage in further files is recorded when it is found again.
 const FILES_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct DamagedFiles {
-    /// Lets a store without damage answer without the lock.
+    /// Lets a store without damage skip the lock.
     has_any: AtomicBool,
     first_errors: Mutex<BTreeMap<PathBuf, Error>>,
 }
@@ -57,7 +57,7 @@ impl DamagedFiles {
         !self.has_any.load(Relaxed)
     }
 
-    /// The first error of the first of these files that is damaged.
+    /// Returns the first recorded error of the first damaged file in `paths`.
     pub(crate) fn among(&self, mut paths: impl Iterator<Item = PathBuf>) -> Option<Error> {
         let files = self.first_errors.lock();
         paths.find_map(|path| files.get(&path).cloned())

@@ -1,4 +1,5 @@
-//! What can go wrong, in few coarse kinds, so that the caller knows what to do; the message carries file, offset, expected and found.
+//! The engine's error type. There are only a few kinds, chosen by how the caller should react. The messages
+//! give the details, such as the file, the offset, and the expected and actual contents.
 
 use crate::types::Version;
 use std::io;
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The engine's result.
+/// The engine's result type.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error of the engine. Cheap to clone: all callers that wait for one operation get the same
@@ -17,29 +18,30 @@ pub enum Error {
     /// The operating system refused an operation on a file.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried: "write", "sync", "open" …
+        /// The operation that failed, such as "write", "sync" or "open".
         action: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The error from the operating system.
         source: Arc<io::Error>,
     },
-    /// Bytes on disk are not what was written there. Nothing is guessed: `kvorum check` verifies and salvages.
+    /// Data on disk is corrupt. The engine does not guess at the contents; use `kvorum check` to verify and
+    /// salvage the store.
     #[error("damaged file {} at offset {offset}: expected {expected}, found {found}", path.display())]
     Damaged {
         /// The damaged file.
         path: PathBuf,
-        /// Where in it, in bytes.
+        /// The offset in the file, in bytes.
         offset: u64,
-        /// What should be there.
+        /// A description of the expected contents.
         expected: String,
-        /// What does.
+        /// A description of the actual contents.
         found: String,
     },
-    /// The folder was written by a version of this program whose format is not known here.
+    /// The store was written in a format that this version of the program does not support.
     #[error("{} has format {found}, this program reads {supported}: use the program that wrote it, or a newer one", path.display())]
     UnknownFormat {
-        /// The store's folder or file.
+        /// The store's directory, or a file in it.
         path: PathBuf,
         /// The format found.
         found: String,
@@ -49,36 +51,36 @@ pub enum Error {
     /// Another process has the store open.
     #[error("{} is in use by another process", path.display())]
     Locked {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
     },
-    /// The write buffers are full; the write was not taken. Try again after the given time.
+    /// The write was rejected because the write buffers are full. Retry after the given time.
     #[error("busy: the write buffers are full, try again in {} ms", retry_after.as_millis())]
     Busy {
-        /// When a retry is likely to be taken.
+        /// The time after which a retry is likely to succeed.
         retry_after: Duration,
     },
-    /// The device is full; the write was not taken. Passes by itself once there is space.
+    /// The write was rejected because the disk is full. Writes resume automatically once there is space.
     #[error("disk full: {available_bytes} bytes free below {}, {needed_bytes} needed", path.display())]
     DiskFull {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// Bytes that the device still has.
+        /// The free space on the disk, in bytes.
         available_bytes: u64,
-        /// Bytes that must be free for a write to be taken.
+        /// The free space required to accept a write, in bytes.
         needed_bytes: u64,
     },
-    /// A write or sync of the log or manifest failed earlier: what it left on disk is unknown, so writes refuse until the store is reopened.
-    /// Reads continue.
+    /// An earlier write or sync of the log or manifest failed. The state on disk is unknown, so writes are
+    /// rejected until the store is reopened. Reads continue.
     #[error("the store takes no writes until it is reopened, because {reason}")]
     Poisoned {
-        /// The failure that poisoned it.
+        /// The failure that poisoned the store.
         reason: String,
     },
-    /// The version asked for lies below the history that is kept.
+    /// The requested version is older than the retained history.
     #[error("history below version {floor} is gone (asked for {asked})")]
     HistoryGone {
-        /// The version asked for.
+        /// The requested version.
         asked: Version,
         /// The lowest version that can still be read.
         floor: Version,
@@ -91,37 +93,38 @@ pub enum Error {
         /// The floor.
         floor: Version,
     },
-    /// A key, value, batch or name beyond a limit. Names the limit's setting.
+    /// A key, value, batch or name exceeds a limit.
     #[error("{what} of {size} bytes is over the limit of {limit} ({setting})")]
     TooLarge {
-        /// What is too large: "key", "value", "batch" …
+        /// The item that is too large, such as "key", "value" or "batch".
         what: &'static str,
-        /// Its size in bytes.
+        /// The size of the item in bytes.
         size: u64,
         /// The limit in bytes.
         limit: u64,
-        /// The setting that gives the limit.
+        /// The setting that determines the limit.
         setting: &'static str,
     },
-    /// A call that can't be carried out as it is: an unknown tree, a store of another tree's batch …
+    /// The call is invalid, for example because it names an unknown tree or uses a batch of another store.
     #[error("{0}")]
     Invalid(String),
     /// The store was closed.
     #[error("the store is closed")]
     Closed,
-    /// The disk would have to be waited for where that is not allowed. Calls that read from memory only say so by their answer instead.
+    /// A memory-only read needs disk I/O. The public memory-only methods report this in their return value
+    /// instead.
     #[doc(hidden)]
     #[error("the answer is not in memory")]
     WouldRead,
 }
 
 impl Error {
-    /// Wraps a system error with what was tried on which file.
+    /// Wraps a system error with the failed operation and its file.
     pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Error {
         Error::Io { action, path: path.to_owned(), source: Arc::new(source) }
     }
 
-    /// Whether it is a lack of space, which passes.
+    /// Returns whether the error is a lack of disk space, which is a transient condition.
     pub(crate) fn is_full(&self) -> bool {
         let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         match self {
@@ -131,7 +134,7 @@ impl Error {
         }
     }
 
-    /// Bytes at `offset` of `path` that are not what they should be.
+    /// Creates the error for corrupt data at `offset` of `path`.
     pub(crate) fn damaged(
         path: &Path,
         offset: u64,

@@ -1,4 +1,5 @@
-//! Files of released formats, each opened by a test: what an earlier program wrote is read for ever. Tables have theirs in `sst`.
+//! Compatibility tests that open files in released formats, which must remain readable forever. The tests for
+//! tables are in `sst`.
 
 use crate::blob::{BlobStore, BlobWriter};
 use crate::cache::{Cache, CacheSettings};
@@ -17,7 +18,7 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-/// A copy: opening a log takes a lock and begins a segment.
+/// Copies a fixture, because opening a log takes a lock and starts a new segment.
 fn copied(name: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(folder(name)).unwrap() {
@@ -39,7 +40,7 @@ fn log_settings() -> LogSettings {
     }
 }
 
-/// Over several segments, with a torn end.
+/// Returns the records of the log fixture, which spans several segments and has a torn tail.
 fn log_records() -> Vec<(Sequence, Vec<u8>)> {
     (0..12_u8).map(|at| (1 + 2 * u64::from(at), vec![at; 10 + 100 * usize::from(at)])).collect()
 }
@@ -71,7 +72,8 @@ fn write_the_log() {
         let first = log.push(&record, 2, Durability::Synced).unwrap();
         log.commit(first + 1, Durability::Synced).wait().unwrap();
     }
-    // Not closed: it ends as a killed process leaves it, with something behind that is no group.
+    // Drop the log without closing it, so that it ends as after a kill: the bytes after the last group are
+    // not a valid group.
     drop(log);
     let mut segments: Vec<_> =
         std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -118,7 +120,7 @@ fn write_the_manifest() {
     }
 }
 
-/// Key, version, value.
+/// Returns the key, version and value of each entry of the blob fixture.
 fn blob_values() -> Vec<(&'static [u8], u64, Vec<u8>)> {
     vec![
         (b"plain", 1, (0..=255).collect()),
@@ -127,7 +129,7 @@ fn blob_values() -> Vec<(&'static [u8], u64, Vec<u8>)> {
     ]
 }
 
-/// What the writer answered for the fixture.
+/// Returns the pointers that the writer returned when the fixture was created.
 fn blob_pointers() -> Vec<BlobPointer> {
     let pointer =
         |offset, stored_bytes, value_bytes| BlobPointer { file: 4, offset, stored_bytes, value_bytes };

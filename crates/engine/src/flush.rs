@@ -1,5 +1,8 @@
-//! From memtables to tables. The order is what makes it safe: the log is durable up to the memtable's last sequence; the table and its name
-//! are; the edit is; only then the log may purge.
+//! Flushes memtables to tables.
+//!
+//! Crash safety depends on the order of the steps. First the log is made durable up to the memtable's last
+//! sequence, then the table and its directory entry, then the manifest edit. Only then may log segments be
+//! freed.
 
 use crate::blob::BlobStore;
 use crate::compaction::{Written, sync_dirs};
@@ -16,9 +19,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// What comes from another store.
+/// The files and metadata ingested from another store.
 pub(crate) struct Arrived {
-    /// The oldest first.
+    /// The tables, oldest first.
     pub(crate) tables: Vec<(TableMeta, Foreign)>,
     pub(crate) blobs: Vec<Arc<BlobStore>>,
     pub(crate) clears: Vec<Cleared>,
@@ -26,7 +29,7 @@ pub(crate) struct Arrived {
     pub(crate) blobs_added: Vec<Change>,
 }
 
-/// What one tree brings to a flush.
+/// One tree's share of a flush.
 struct Part<'a> {
     tree: Arc<TreeState>,
     memtables: Vec<Arc<dyn Memtable>>,
@@ -36,7 +39,7 @@ struct Part<'a> {
 }
 
 impl Shared {
-    /// Informs admission how much compaction has to bring down.
+    /// Reports the compaction debt, the size of the largest level 0, to admission control.
     pub(crate) fn note_debt(&self) {
         let level_0 = |tree: Arc<TreeState>| {
             tree.sources.load().levels.level(0).iter().map(|table| table.meta.file_bytes).sum::<u64>()
@@ -44,14 +47,14 @@ impl Shared {
         self.stall.set_debt(self.tree_states().into_iter().map(level_0).max().unwrap_or(0));
     }
 
-    /// Flushes all memtables that are there now.
+    /// Flushes all current memtables.
     pub(crate) fn flush_all(&self) -> Result<()> {
         self.flush_trees(&self.tree_states())
     }
 
-    /// Flushes what there is a reason to flush: sealed and cluttered memtables, the largest ones when memory runs
-    /// short, those that hold back a long log, those of idle trees that keep space from being
-    /// freed. Answers whether there was a reason.
+    /// Flushes the memtables that need it: sealed and cluttered ones, the largest ones when memory is short,
+    /// those that pin a long log, and those of idle trees that keep space from being freed. Returns whether
+    /// there were any.
     pub(crate) fn flush_some(&self) -> Result<bool> {
         let chosen = self.choose();
         if chosen.is_empty() {
@@ -64,7 +67,7 @@ impl Shared {
     fn choose(&self) -> Vec<Arc<TreeState>> {
         let trees = self.tree_states();
         let log = self.log.usage();
-        // The older half of a log that has become long goes, in one job.
+        // When the log is long, flush everything that pins its older half in one job.
         let middle = log.oldest + (self.published.load(Acquire).saturating_sub(log.oldest)) / 2;
         let pinned_below =
             if log.bytes >= self.settings.wal_bytes_max / 2 && log.segments > 1 { middle } else { 0 };
@@ -97,17 +100,19 @@ impl Shared {
             .collect()
     }
 
-    /// Flushes all memtables, then looks at the store before another flush does anything: all trees are at the sequence given.
+    /// Flushes all memtables, then calls `then` before another flush can start. All trees are flushed up to
+    /// the sequence that is passed to it.
     pub(crate) fn flush_all_then<T>(&self, then: impl FnOnce(Sequence) -> T) -> Result<T> {
         let _flushing = self.flushing.lock();
         let sequence = self.flush_held(&self.tree_states(), || ())?;
         Ok(then(sequence))
     }
 
-    /// Brings in tables that came from elsewhere: newer than all that was flushed, older than what is written from now on.
+    /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes.
     pub(crate) fn install_foreign(&self, tree: &Arc<TreeState>, foreign: Arrived) -> Result<()> {
         let _flushing = self.flushing.lock();
-        // What is written from now on is looked at first, so it is late unless it is above all that comes in.
+        // Later writes are searched first, so they must be marked late unless their version is above all
+        // ingested versions.
         let sealed = self.flush_held(std::slice::from_ref(tree), || {
             tree.sealed_largest.fetch_max(foreign.largest_version, Relaxed);
         })?;
@@ -144,8 +149,8 @@ impl Shared {
         self.flush_held(trees, || ()).map(drop)
     }
 
-    /// Flushes trees; the caller holds the lock for it. `at_seal` runs while there are no writes.
-    /// Answers the sequence at which they were sealed.
+    /// Flushes trees and returns the sequence at which they were sealed. The caller holds the flush lock.
+    /// `at_seal` runs while writes are blocked.
     fn flush_held(&self, trees: &[Arc<TreeState>], at_seal: impl FnOnce()) -> Result<Sequence> {
         let begun = self.parts.clock.monotonic();
         let (sealed, mut parts) = self.seal(trees, at_seal);
@@ -202,9 +207,10 @@ impl Shared {
         (sealed, trees.iter().filter_map(part).collect())
     }
 
-    /// What the log must still hold once these memtables are in tables.
+    /// Returns the first sequence that the log must keep once these memtables are flushed.
     fn needed_from(&self, flushed: &[Part<'_>]) -> Sequence {
-        // Read before the memtables are looked at: what comes meanwhile lies above.
+        // Read this before inspecting the memtables, so that concurrent writes have a sequence at or above
+        // it.
         let next = self.published.load(Acquire) + 1;
         if is_mutated(Mutation::OtherTreesForgotten) {
             return next;

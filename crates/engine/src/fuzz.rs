@@ -1,5 +1,6 @@
-//! Readers of bytes that may be anything, one function for each format: they answer errors and never panic. `fuzz/` runs them with libFuzzer,
-//! a test of this module over the corpus and changes of it.
+//! Fuzz targets, one for each format. On arbitrary input the decoders must return errors and never panic.
+//! `fuzz/` runs the targets with libFuzzer, and a test in this module runs them on the corpus and mutations
+//! of it.
 
 use crate::blob::BlobSet;
 use crate::cache::{Cache, CacheSettings};
@@ -14,7 +15,7 @@ use crate::wal::{Log, LogSettings, read_whole_records};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A target: its name, as in `fuzz/`, and what it does with bytes.
+/// A fuzz target: its name in `fuzz/`, and its entry point.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
@@ -32,7 +33,7 @@ pub fn run(name: &str, bytes: &[u8]) {
     TARGETS.iter().filter(|(target, _)| *target == name).for_each(|(_, run)| run(bytes));
 }
 
-/// A device with one file.
+/// Creates a simulated file system that contains one file.
 fn device(path: &str, bytes: &[u8]) -> Result<SimFs> {
     let (fs, path) = (SimFs::new(1), Path::new(path));
     let io = |error| crate::Error::io("prepare", path, error);
@@ -41,7 +42,7 @@ fn device(path: &str, bytes: &[u8]) -> Result<SimFs> {
     Ok(fs)
 }
 
-/// A log of one segment: read around damage, then recovered.
+/// Reads the bytes as a log of one segment, first skipping damage, then with normal recovery.
 fn wal(bytes: &[u8]) -> Result<u64> {
     let (fs, dir) = (device("/wal/000000000001.wal", bytes)?, Path::new("/wal"));
     let mut records = 0;
@@ -59,7 +60,7 @@ fn wal(bytes: &[u8]) -> Result<u64> {
     Ok(records + recovered.records)
 }
 
-/// A batch as it is in the log.
+/// Decodes the bytes as the log record of a batch.
 fn record(bytes: &[u8]) -> Result<usize, &'static str> {
     let mut operations = 0;
     for operation in Operations::new(bytes) {
@@ -69,7 +70,7 @@ fn record(bytes: &[u8]) -> Result<usize, &'static str> {
     Ok(operations)
 }
 
-/// A manifest, and the same bytes as the body of one edit: no checksum is in the way there.
+/// Reads the bytes as a manifest, and also as the body of one edit, which no checksum protects.
 fn manifest(bytes: &[u8]) -> Result<StoreState, String> {
     let name = "MANIFEST-000001";
     let fs = device(&format!("/{name}"), bytes).map_err(|error| error.to_string())?;
@@ -95,7 +96,7 @@ fn files(fs: SimFs) -> Arc<Files> {
     })
 }
 
-/// A table.
+/// Reads the bytes as a table.
 fn table(bytes: &[u8]) -> Result<usize> {
     let files = files(device("/tables/000000000001.sst", bytes)?);
     let path = files.table_path(1);
@@ -103,7 +104,7 @@ fn table(bytes: &[u8]) -> Result<usize> {
     walk_table(&Table::open(Arc::clone(&files.fs), &path, meta, &files.cache)?)
 }
 
-/// A blob file, read at a place that its last bytes name.
+/// Reads the bytes as a blob file, using a pointer derived from the last bytes.
 fn blob(bytes: &[u8]) -> Result<usize> {
     let files = files(device("/blobs/000000000001.blob", bytes)?);
     let meta = BlobFile::of_file(&*files.fs, &files.blob_path(1), 1)?;
@@ -123,14 +124,14 @@ mod tests {
     use crate::{Attributes, Batch, Durability, Parts, Settings, Store, SystemClock, TreeSettings};
     use std::path::PathBuf;
 
-    /// Changes of each file of the corpus that are tried; `SEEDS=n` tries more.
+    /// The number of mutations tried for each corpus file. `SEEDS=n` overrides it.
     const CHANGES: u64 = 1000;
 
     fn corpus(target: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
     }
 
-    /// Flips, overwrites, cuts, doubles: a few at once.
+    /// Applies a few random mutations: bit flips, overwrites, truncations and duplications.
     fn change(bytes: &mut Vec<u8>, dice: &mut Dice) {
         for _ in 0..=dice.below(4) {
             let at = dice.index(bytes.len());
@@ -173,7 +174,7 @@ mod tests {
         assert!(walk_block(&first("block")).is_ok_and(|entries| entries > 2));
     }
 
-    /// Writes the corpus anew: `cargo test -p kvorum-engine write_corpus -- --ignored`.
+    /// Regenerates the corpus: `cargo test -p kvorum-engine write_corpus -- --ignored`.
     #[test]
     #[ignore = "it writes into the repository"]
     fn write_corpus() {
@@ -227,7 +228,7 @@ mod tests {
         keep("record", &last);
     }
 
-    /// The first data block, unpacked.
+    /// Returns the first data block, decompressed.
     fn raw_block(path: &Path, bytes: &[u8]) -> Vec<u8> {
         let id = path.file_stem().unwrap().to_string_lossy().parse().unwrap();
         let found = (1..bytes.len()).find_map(|end| {

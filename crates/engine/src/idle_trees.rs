@@ -1,6 +1,6 @@
-//! Idle trees. What was deleted or replaced takes space in tables, blob files and the log until the
-//! memtable that says so is flushed; that of a tree without writes never grows large enough for
-//! that by itself.
+//! Decides when to flush idle trees. Deleted and overwritten data occupies tables, blob files and the log
+//! until the memtable that supersedes it is flushed. The memtable of an idle tree never grows large enough to
+//! trigger that flush.
 
 use crate::tree::{Sources, TreeState};
 use crate::types::Sequence;
@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A tree rests when nothing was written to it for so long.
+/// A tree counts as idle after this time without writes.
 const RESTS_AFTER: Duration = Duration::from_secs(15);
-/// What takes less space is not worth a small table.
+/// Reclaiming less space than this does not justify writing a small table.
 const WORTH_BYTES_MIN: u64 = 1 << 20;
 
-/// The last sequence in each tree's memtables, and when it was new.
+/// The last sequence in each tree's memtables, and the time when it was first observed.
 #[derive(Default)]
 pub(crate) struct Resting {
     writes: Mutex<HashMap<TreeId, (Sequence, Duration)>>,
@@ -35,8 +35,8 @@ impl Resting {
         self.writes.lock().remove(&tree);
     }
 
-    /// Whether to flush a tree, however little is in its memtable, because it rests and space would be freed: in the log, or by compacting what the
-    /// memtable hides. On a full device nothing waits for rest.
+    /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle and a flush
+    /// would free space in the log or through compaction. On a full disk, every tree counts as idle.
     pub(crate) fn rests_on_garbage(
         &self,
         tree: &TreeState,
@@ -54,7 +54,7 @@ impl Resting {
     }
 }
 
-/// Whether memtables may hide something in tables and blob files that takes space.
+/// Returns whether the memtables may shadow a significant amount of data in tables and blob files.
 fn hides_garbage(sources: &Sources) -> bool {
     let deletes =
         sources.clears.is_some() || sources.memtables().any(|memtable| memtable.summary().has_tombstones);

@@ -1,8 +1,9 @@
 //! Kvorum's storage engine: an embedded, multi-version LSM store.
 //!
-//! A [`Store`] is a folder that holds many [`Tree`]s behind one write-ahead log, one cache and one memory budget. A tree maps
-//! `(key, version)` to a value or a tombstone. **The caller gives the version**: an operation id, a timestamp, a counter. The highest version of
-//! a key wins, in whatever order writes arrive; reads can go back to an earlier version, and leave single versions out.
+//! A [`Store`] is a directory that holds many [`Tree`]s, which share one write-ahead log, one cache and one
+//! memory budget. A tree maps `(key, version)` to a value or a tombstone. **The caller assigns the version**,
+//! such as an operation id, a timestamp or a counter. The highest version of a key wins, in whatever order
+//! writes arrive. Reads can go back to an earlier version, and can hide individual versions.
 //!
 //! ```
 //! use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
@@ -27,16 +28,18 @@
 //!
 //! # Writing
 //!
-//! A [`Batch`] holds operations on any trees; it happens as a whole or not at all. [`Store::write`] never waits: readers see the batch when it
-//! returns, and the [`Commit`] that it answers resolves when the batch is as safe as its [`Durability`] asks for:
+//! A [`Batch`] holds operations on any trees and is applied atomically. [`Store::write`] never blocks.
+//! Readers see the batch when it returns, and the returned [`Commit`] resolves when the batch has the
+//! requested [`Durability`]:
 //!
-//! | class | resolved means |
+//! | class | guarantee when the commit resolves |
 //! | --- | --- |
-//! | [`Durability::Buffered`] | it is in memory; a killed process loses it |
-//! | [`Durability::Written`] | the system has it; it survives a killed process, and power loss from about a second later on |
-//! | [`Durability::Synced`] | the device has it, and everything written before it |
+//! | [`Durability::Buffered`] | the batch is in memory, and is lost if the process is killed |
+//! | [`Durability::Written`] | the operating system has the batch; it survives a killed process, and after about a second a power failure |
+//! | [`Durability::Synced`] | the batch and all earlier writes are on the device |
 //!
-//! Commits are waited for with [`Commit::wait`] or awaited. Many that wait at once share one write and one sync, done by one of them.
+//! Wait for a commit with [`Commit::wait`], or await it. Concurrent waiters share one write and one sync,
+//! which one of them performs.
 //!
 //! ```
 //! # use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
@@ -54,16 +57,19 @@
 //! # }
 //! ```
 //!
-//! A write can be **late** (its version is below others of its key), can be **retracted** ([`Batch::retract`]: exactly that key and version is as
-//! if it had never been written), and a whole tree is **cleared** up to a version in constant time ([`Batch::clear`]). [`Batch::note`] leaves
-//! opaque bytes under a version beside the keys, such as a replication log's entry, in the same record and the same sync.
+//! A write can be **late**: its version may be lower than existing versions of its key. It can be
+//! **retracted** ([`Batch::retract`]), which undoes exactly that key and version. A whole tree can be
+//! **cleared** up to a version in constant time ([`Batch::clear`]). [`Batch::note`] stores opaque bytes under
+//! a version, such as a replication log entry, in the same log record and sync as the keys.
 //!
 //! # Reading
 //!
-//! A [`View`] says what is seen: the highest version, versions that are hidden, a [`Snapshot`]. [`Tree::get`] and [`Tree::range`] read what it
-//! sees, [`Tree::version_of`] leaves the value unread, [`Tree::get_cached`] answers only if that needs no wait for the disk.
-//! [`Tree::scan`] and [`Tree::scan_cached`] read a range step by step within a limit, the latter from memory only; [`Scan::visit`] shows it to a function.
-//! [`Store::load_early`] is for callers that are about to look up many keys.
+//! A [`View`] selects what a read sees: the highest version, hidden versions, and optionally a [`Snapshot`].
+//! [`Tree::get`] and [`Tree::range`] read through a view. [`Tree::version_of`] does not read the value, and
+//! [`Tree::get_cached`] returns a result only if it needs no disk I/O. [`Tree::scan`] and
+//! [`Tree::scan_cached`] read a range incrementally within a limit, the latter from memory only;
+//! [`Scan::visit`] passes the entries to a callback. [`Store::load_early`] prefetches for callers that are
+//! about to look up many keys.
 //!
 //! ```
 //! # use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, Settings, Store, TreeSettings, View};
@@ -89,25 +95,33 @@
 //! # }
 //! ```
 //!
-//! # History, and what may be purged
+//! # History and garbage collection
 //!
-//! Nothing is purged before the caller says so, by floors: [`Tree::set_floor`] (history below is gone),
-//! [`Tree::set_tombstone_floor`] (deletions up to here are known everywhere), [`Tree::retain_notes_from`], which only rise, and
-//! [`Tree::set_expiry_floor`] (what expired by then is deleted). The store never asks a clock whether something has expired. A tree with
-//! [`newest_only`](TreeSettings::newest_only) keeps no history at all.
+//! Nothing is purged until the caller allows it by setting a floor:
 //!
-//! A range of keys that is never read again is declared garbage by one entry, a *purge marker*: [`PurgeKeys`] says how.
+//! - [`Tree::set_floor`]: the history below this version may be dropped.
+//! - [`Tree::set_tombstone_floor`]: deletions up to this version are known to all replicas.
+//! - [`Tree::retain_notes_from`]: notes below this version may be dropped.
+//! - [`Tree::set_expiry_floor`]: entries that expired by this time may be deleted.
 //!
-//! # Elsewhere
+//! The first three floors only rise. The store never consults a clock to decide whether an entry has expired.
+//! A tree with [`newest_only`](TreeSettings::newest_only) keeps no history at all.
 //!
-//! [`Tree::delta`] streams what changed between two versions. [`Tree::export`] and [`Tree::ingest`] ship a tree as files,
-//! [`Store::checkpoint`] makes a second store of links. [`Store::verify`] reads everything and compares it with its checksums.
+//! A single entry, a *purge marker*, can declare a range of keys that is never read again as garbage. See
+//! [`PurgeKeys`].
 //!
-//! # When something fails
+//! # Copying and verifying data
 //!
-//! [`Error`] has few kinds, by what the caller can do. After a failed write or sync of the log or the manifest it is unknown what the device
-//! holds: the store is *poisoned*, shows what was acknowledged, and takes no writes until it is opened again. A full device refuses writes
-//! before they count and recovers by itself. A damaged byte is an error with file and offset, never a wrong answer.
+//! [`Tree::delta`] streams the changes between two versions. [`Tree::export`] and [`Tree::ingest`] transfer a
+//! tree as files. [`Store::checkpoint`] creates a copy of the store from hard links. [`Store::verify`] reads
+//! all files and verifies their checksums.
+//!
+//! # Failures
+//!
+//! The kinds of [`Error`] are chosen by how the caller should react. After a failed write or sync of the log
+//! or the manifest, the state on disk is unknown. The store is then *poisoned*: it serves the acknowledged
+//! data and rejects writes until it is reopened. On a full disk, writes are rejected before they take effect,
+//! and resume automatically. Corruption yields an error with the file and offset, never a wrong result.
 //!
 //! # Files
 //!

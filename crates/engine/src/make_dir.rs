@@ -1,12 +1,13 @@
-//! Folders whose names survive a power failure.
+//! Creates directories so that they survive a power failure.
 
 use crate::error::{Error, Result};
 use crate::fs::Fs;
 use std::path::Path;
 
-/// Creates a folder if need be, its name durable, and those of the folders that were created above it.
+/// Creates a directory and any missing ancestors, and makes their directory entries durable.
 pub(crate) fn make_dir(fs: &dyn Fs, dir: &Path) -> Result<()> {
-    // Itself also if it was there: a process that was killed may have created it and not come to the sync.
+    // Sync the entry of `dir` even if it exists: a process may have been killed between creating and syncing
+    // it.
     let mut unsure = vec![dir];
     for above in dir.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
         if fs.exists(above).map_err(|e| Error::io("look for", above, e))? {

@@ -1,17 +1,17 @@
-//! Known bugs, injected to show that the tests bite.
+//! Deliberate bugs that are injected to verify that the tests detect them.
 //!
-//! Each is in the code as one condition that is constantly false, and compiled away, without the test-only feature `mutations`. With it
-//! a test switches one on for its own thread.
+//! Each bug is one condition in the code. Without the test-only feature `mutations`, the condition is
+//! constantly false and is compiled away. With the feature, a test can enable one bug for its own thread.
 
 #[cfg(feature = "mutations")]
 use std::cell::Cell;
 
-/// A bug that the engine could have.
+/// A bug that can be injected into the engine.
 #[cfg_attr(not(feature = "mutations"), expect(unreachable_pub, reason = "public with the feature"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// A new table's folder is not synced before an edit names the table.
+    /// A new table's directory is not synced before a manifest edit refers to the table.
     TableFolderNotSynced,
     /// A table is installed before its bytes are durable.
     TableNotSynced,
@@ -19,87 +19,88 @@ pub enum Mutation {
     AcknowledgedBeforeSync,
     /// A log segment is freed while a record in it is still needed.
     SegmentFreedTooEarly,
-    /// A flush does not ask what other trees still need of the log.
+    /// A flush ignores the log records that other trees still need.
     OtherTreesForgotten,
-    /// The log continues to the next segment before the one before is synced.
+    /// The log switches to the next segment before the previous one is synced.
     SegmentLeftUnsynced,
-    /// A group says that everything before it is durable, when it is only written.
+    /// A group claims that all earlier data is durable when it is only written.
     DurabilityOverstated,
-    /// What recovery replayed is built upon without being made durable.
+    /// Recovery builds on replayed records without making them durable.
     ReplayedNotMadeDurable,
-    /// A log segment's name is not made durable.
+    /// A log segment's directory entry is not made durable.
     SegmentFolderNotSynced,
-    /// A flush writes tables of what is not in the log yet.
+    /// A flush writes tables with data that is not in the log yet.
     TableBeforeLog,
-    /// An edit of the file set counts before it is durable.
+    /// A manifest edit takes effect before it is durable.
     EditNotSynced,
     /// `CURRENT` names a manifest before its bytes are durable.
     CurrentNotSynced,
-    /// Reads see what failed to become durable.
+    /// Reads see writes that failed to become durable.
     ServesAfterPoison,
-    /// What no edit names stays in the folder.
+    /// Files that the manifest does not refer to are not removed.
     OrphansStay,
     /// A compaction removes its inputs before the edit that replaces them is durable.
     InputsRemovedEarly,
     /// A compaction drops tombstones that still hide something.
     TombstoneDroppedTooEarly,
-    /// A flush or compaction drops retract markers whose target lies deeper.
+    /// A flush or compaction drops retract markers whose target is in a deeper level.
     RetractDroppedTooEarly,
-    /// A flush or compaction clears late bits of entries over something newer.
+    /// A flush or compaction clears the late bit of entries although an older source has a higher version.
     LateBitCleared,
     /// The output of a compaction within level 0 becomes its newest table.
     OutputBecomesNewest,
-    /// A purge marker acts while the history at its version can still be read.
+    /// A purge marker is applied while the history at its version can still be read.
     PurgeAboveFloor,
-    /// A purge marker acts while a snapshot does not see it.
+    /// A purge marker is applied while a snapshot does not see it.
     PurgeUnseen,
-    /// A purge marker acts after it was taken back.
+    /// A purge marker is applied after it was retracted.
     PurgeTakenBack,
-    /// A purge marker covers what came with it.
+    /// A purge marker covers entries that have its own version.
     PurgeAtItsVersion,
-    /// A table goes unread when a purge marker covers its last key.
+    /// A table is dropped unread when a purge marker covers its last key.
     PurgeTableInPart,
-    /// A table goes unread though it holds something newer than the purge marker.
+    /// A table is dropped unread although it has entries newer than the purge marker.
     PurgeTableWithNewer,
-    /// A purge marker goes before it is known that no other copy needs it.
+    /// A purge marker is dropped before it is known that no other replica needs it.
     PurgeMarkerUnknownElsewhere,
-    /// A purge marker goes while memtables hold something older.
+    /// A purge marker is dropped while memtables hold older entries.
     PurgeMarkerBeforeMemtables,
-    /// A purge marker goes while tables hold something that it covers.
+    /// A purge marker is dropped while tables hold entries that it covers.
     PurgeMarkerBeforeTables,
-    /// A table claims that markers had their effect on it that did not act yet.
+    /// A table records purge markers as applied although they were not yet in effect.
     PurgeOverstated,
     /// Recovery replays only the first operation of each batch.
     HalfBatchReplayed,
-    /// A batch is seen before all its trees have it.
+    /// A batch becomes visible before it is applied to all its trees.
     PublishedTooEarly,
-    /// A clean shutdown leaves no mark of how far the log reaches.
+    /// A clean shutdown does not record how far the log reaches.
     ClosedUnmarked,
-    /// A flush in the middle of a recovery frees log segments like one in a running store: as if memory held all that the log does.
+    /// A flush during recovery frees log segments as in a running store, as if the whole log had been
+    /// replayed.
     ReplayForgets,
     /// The leader of a group does not wake the next leader.
     NoLeaderNominated,
-    /// A hot row is still there after its key was written.
+    /// A hot row stays valid after its key was written.
     RowOutlivesWrite,
     /// Hot rows are still valid after a clear of their tree.
     RowOutlivesClear,
-    /// Hot rows are still valid after files came into their tree.
+    /// Hot rows are still valid after files were ingested into their tree.
     RowOutlivesArrival,
-    /// Hot rows of a dropped tree answer its handles.
+    /// Hot rows of a dropped tree are still returned through its handles.
     RowOutlivesTree,
-    /// Hot rows answer when the log is poisoned.
+    /// Hot rows are used while the log is poisoned.
     RowAfterPoison,
-    /// Hot rows answer for any state, not only for the newest.
+    /// Hot rows are used for any view, not only for the newest state.
     RowForAnyView,
-    /// A read keeps its answer although the key was written meanwhile.
+    /// A read caches its result although the key was written concurrently.
     RowKeptAfterWrite,
-    /// Reads keep answers of a batch's keys before it is published.
+    /// Reads cache results for the keys of a batch before the batch is published.
     RowKeptTooEarly,
-    /// A reader does not look whether the row that it copied was overwritten meanwhile.
+    /// A reader does not check whether the row that it copied was overwritten concurrently.
     OverwrittenRowRead,
-    /// That there is no such key is kept when it is asked for once.
+    /// The absence of a key is cached on the first lookup.
     AbsentKeptAtOnce,
-    /// What was read ahead is kept although its key was written meanwhile.
+    /// Warming caches a value although its key was written concurrently.
     WarmedOverWrite,
 }
 
@@ -108,13 +109,13 @@ thread_local! {
     static ACTIVE: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
-/// Switches a bug on, or all off, for this thread.
+/// Enables a bug for this thread, or disables all bugs if `None` is given.
 #[cfg(feature = "mutations")]
 pub fn mutate(bug: Option<Mutation>) {
     ACTIVE.set(bug);
 }
 
-/// Whether the bug is switched on.
+/// Returns whether the bug is enabled.
 #[inline(always)]
 pub(crate) fn is_mutated(bug: Mutation) -> bool {
     #[cfg(feature = "mutations")]

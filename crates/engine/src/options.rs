@@ -1,4 +1,5 @@
-//! Settings (plain data), apart from the parts that a store is made of (file system, clock).
+//! The settings of a store, which are plain data, and its injected dependencies, such as the file system and
+//! the clock.
 
 use crate::fs::{Fs, StdFs};
 use crate::types::{KEY_BYTES_MAX, Version};
@@ -8,100 +9,119 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The log's two buffers take one part in so many of [`Settings::memory_bytes`].
+/// The log's two buffers take [`Settings::memory_bytes`] divided by this number.
 const LOG_PART: u64 = 16;
-/// What is not counted byte by byte: the program's code, threads and connections, what flushes and compactions have in hand, what was freed and the
-/// allocator has not given back. It hardly grows with the setting: 55 to 85 MiB were measured at settings from 32 to 256 MiB.
+/// The allowance for memory that is not tracked: code, threads, connections, the working memory of flushes
+/// and compactions, and freed memory that the allocator retains. It hardly depends on the memory setting: 55
+/// to 85 MiB were measured at settings from 32 to 256 MiB.
 const PROCESS_BYTES: u64 = 104 << 20;
-/// It gets no more than so many eighths of a small setting, which is then exceeded: a store without
-/// a cache would be useless.
+/// The limit of that allowance, in eighths of the memory setting. A small setting is exceeded instead,
+/// because a store without a cache would be useless.
 const PROCESS_EIGHTHS_MAX: u64 = 3;
 
-/// Hot rows may take so many tenths of the caches: a value that lies in a row takes less than half the time of one that lies in a block.
+/// The share of the cache memory that hot rows may take, in tenths. Reading a value from a row takes less
+/// than half as long as reading it from a block.
 const ROWS_TENTHS: u64 = 7;
 
-/// How a store behaves. Plain data with documented defaults; sizes are bytes.
+/// The configuration of a store. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// Memory of the process that the store lives in, in bytes. Default 256 MiB. Of it go: a quarter to the write buffers
-    /// ([`Settings::write_buffer_bytes`]); a sixteenth to the log's two buffers; 104 MiB, at most three eighths, to the program itself, its
-    /// threads and connections, flushes and compactions, and what the allocator holds back; the rest to the caches, 72 MiB by default:
-    /// up to seven tenths of it to hot rows (keys of at most 1 KiB with their values, once they were read; all of them, if they fit and reads are
-    /// many), the rest to blocks, indexes and filters.
-    /// Below about 128 MiB it is exceeded: the program takes some 50 MiB with few connections.
+    /// The memory budget of the whole process, in bytes. Default 256 MiB. It is divided as follows:
+    ///
+    /// - A quarter for the write buffers ([`Settings::write_buffer_bytes`]).
+    /// - A sixteenth for the log's two buffers.
+    /// - 104 MiB, but at most three eighths, for the program itself: threads, connections, flushes,
+    ///   compactions, and memory that the allocator retains.
+    /// - The rest, 72 MiB by default, for the caches. Up to seven tenths of this hold hot rows: keys of at
+    ///   most 1 KiB that have been read, with their values, or all such keys if they fit and reads are
+    ///   frequent. The remainder holds blocks, indexes and filters.
+    ///
+    /// A budget below about 128 MiB is exceeded, because the program needs about 50 MiB even with few
+    /// connections.
     pub memory_bytes: u64,
     /// The part of [`Settings::memory_bytes`] that memtables may take, sealed ones included. `None`: a quarter. A batch must fit in half of it.
     pub write_buffer_bytes: Option<u64>,
     /// A tree's memtable is sealed and flushed when it reaches this size, even when the budget has space. `None`: half of the write buffers.
     pub memtable_bytes: Option<u64>,
-    /// Longest value. `None`: an eighth of [`Settings::memory_bytes`], at most 512 MiB.
+    /// The maximum size of a value. `None`: an eighth of [`Settings::memory_bytes`], at most 512 MiB.
     pub max_value_bytes: Option<u64>,
-    /// Folder of the write-ahead log, for a log on a device of its own. `None`: `wal` in the store's folder.
+    /// The directory of the write-ahead log, for a log on a separate device. `None`: `wal` in the store's
+    /// directory.
     pub wal_dir: Option<PathBuf>,
     /// Whether log segments are freed once their content is in tables.
     pub wal_retention: WalRetention,
     /// Size of one log segment. Default 64 MiB.
     pub wal_segment_bytes: u64,
-    /// From half of this on, the trees that hold back the oldest segment are flushed. Default 512 MiB.
+    /// The target size of the log. When the log reaches half of it, the trees that pin the oldest segment are
+    /// flushed. Default 512 MiB.
     pub wal_bytes_max: u64,
-    /// Writes refuse with [`Error::DiskFull`](crate::Error::DiskFull) when less than this is free on the device. Default 64 MiB: space for a flush to finish.
+    /// Writes fail with [`Error::DiskFull`](crate::Error::DiskFull) when the free disk space is below this
+    /// size. Default 64 MiB, which lets a flush finish.
     pub disk_reserve_bytes: u64,
-    /// Values of at least this size are in blob files, apart from their keys. Default 4 KiB; 0 separates every value.
+    /// Values of at least this size are stored in blob files, separately from their keys. Default 4 KiB; 0
+    /// separates every value.
     pub blob_threshold_bytes: u64,
-    /// Raw size of a table's data block. Default 4 KiB.
+    /// The uncompressed size of a table's data block. Default 4 KiB.
     pub block_bytes: u32,
-    /// Bloom filter bits for a key of a table. Default 10.
+    /// The number of Bloom filter bits per key in a table. Default 10.
     pub filter_bits_per_key: u32,
     /// Whether blocks and blobs are compressed (LZ4). Default on.
     pub compression: bool,
-    /// What flushes and compactions may read and write in a second, in bytes; 0, the default: as much as the device gives. Flushes count and never wait;
-    /// compactions wait, until so much has piled up that writes would soon be slowed.
+    /// The limit on the bytes that flushes and compactions read and write per second. The default, 0, means
+    /// unlimited. Flushes count towards the limit but never wait. Compactions wait, unless the backlog is so
+    /// large that writes would soon be throttled.
     pub background_bytes_per_second: u64,
     /// The number of table and blob files that are kept open for reading. Default 512.
     pub open_files_max: usize,
-    /// Entries that declare others garbage. Default `None`: then no entry does, and what it covers only takes space.
+    /// Identifies the keys that are purge markers. Default `None`: there are no markers, and the data that
+    /// they would cover keeps taking space.
     pub purge: Option<PurgeKeys>,
-    /// Keys that are scanned apart from each other although they have the same first byte. Default `None`.
+    /// Divides keys with the same first byte into sections that are scanned independently. Default `None`.
     pub sections: Option<KeySections>,
-    /// Whether the store runs its own background threads. Without them nothing is flushed or
-    /// compacted but by [`Store::run_background`](crate::Store::run_background): for simulations,
-    /// which decide themselves what runs when. Default on.
+    /// Whether the store runs its own background threads. Without them, background flushes and compactions
+    /// run only in [`Store::run_background`](crate::Store::run_background), which lets a simulation control
+    /// the schedule. Default on.
     pub background_threads: bool,
 }
 
-/// Which entries are *purge markers*: a marker whose key is its first byte and `r` declares all keys garbage that begin with the other byte and `r`, as
-/// far as their versions are below its own. Its value ([`PurgeKeys::value`]) may end the range earlier.
+/// Defines which entries are *purge markers*. A marker with the key `marker` followed by `r` declares as
+/// garbage all entries whose key starts with `covered` followed by `r` and whose version is below the
+/// marker's. Its value ([`PurgeKeys::value`]) may end the range earlier.
 ///
-/// Reads ignore markers: the caller writes one for a range that it will read again only where it has written anew. Compaction acts on it once the
-/// history at its version is gone and every [`Snapshot`](crate::Snapshot) sees it, and drops it with the last that it covers. It can be retracted until then.
-/// Of several markers with one key the last must cover what the others do.
+/// Reads ignore markers, so after writing one, the caller must read only those keys of the range that it has
+/// written again. Compaction applies a marker once the history at its version is gone and every
+/// [`Snapshot`](crate::Snapshot) sees it, and drops the marker with the last entry that it covers. Until then
+/// the marker can be retracted. If several markers have the same key, the last must cover everything that the
+/// others do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PurgeKeys {
     /// The first byte of markers' keys.
     pub marker: u8,
     /// The first byte of the keys that they cover.
     pub covered: u8,
-    /// Only trees whose names begin so have markers. In others these bytes mean nothing.
+    /// The name prefix of the trees that have markers. In other trees the two bytes have no special meaning.
     pub trees: &'static str,
 }
 
-/// Divides the keys with one first byte into *sections*, by some of their first bytes; all keys with another first byte are one section. A scan has the
-/// entries of a memtable brought into order only in the sections that it touches. This changes what scans cost, never what they find.
+/// Divides the keys with a given first byte into *sections* by a fixed-length prefix. For any other first
+/// byte, all keys with that byte form one section. A scan sorts the entries of a memtable only in the
+/// sections that it touches. This affects the cost of scans, never their results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySections {
     /// The first byte of the keys.
     pub first: u8,
-    /// How many bytes the keys of a section begin with, that one included; more than 16 count as 16.
+    /// The length of the prefix that the keys of a section share, including the first byte. Values above 16
+    /// are treated as 16.
     pub bytes: u8,
 }
 
-/// What becomes of log segments whose content is in tables.
+/// The retention policy for log segments whose content has been flushed to tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalRetention {
-    /// They are freed.
+    /// Segments are freed.
     Freed,
-    /// Nothing is ever freed: an empty data folder is rebuilt from the log.
+    /// Segments are never freed, so an empty data directory can be rebuilt from the log.
     All,
 }
 
@@ -138,23 +158,24 @@ impl Settings {
         Settings { purge, sections: Some(KeySections { first: 0x20, bytes: 12 }), ..Settings::default() }
     }
 
-    /// The log's folder, of a store in `path`.
+    /// Returns the log directory of the store in `path`.
     pub(crate) fn log_dir(&self, path: &Path) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| path.join("wal"))
     }
 
-    /// What memtables may take, sealed ones included.
+    /// Returns the memory budget of all memtables, including sealed ones.
     pub(crate) fn write_budget_bytes(&self) -> u64 {
         self.write_buffer_bytes.unwrap_or(self.memory_bytes / 4).max(1 << 12)
     }
 
-    /// When a single memtable is sealed.
+    /// Returns the size at which a single memtable is sealed.
     pub(crate) fn memtable_limit_bytes(&self) -> u64 {
         let half = self.write_budget_bytes() / 2;
         self.memtable_bytes.unwrap_or(half).min(half).max(1 << 12)
     }
 
-    /// What all caches may take: what the others leave (see [`Settings::memory_bytes`]).
+    /// Returns the memory budget of all caches, which is whatever the other uses leave (see
+    /// [`Settings::memory_bytes`]).
     pub(crate) fn cache_bytes(&self) -> u64 {
         let others = self.write_budget_bytes()
             + self.memory_bytes / LOG_PART
@@ -162,55 +183,57 @@ impl Settings {
         self.memory_bytes.saturating_sub(others).max(1 << 16)
     }
 
-    /// What hot rows may take of it. What they don't use is left to blocks.
+    /// Returns the share of the cache budget that hot rows may take. Memory that they do not use is available
+    /// for blocks.
     pub(crate) fn rows_bytes(&self) -> u64 {
         self.cache_bytes() / 10 * ROWS_TENTHS
     }
 
-    /// Longest record of one batch: a value of half the write buffers has a place with its key, and what the caller notes beside it.
+    /// Returns the maximum record size of a batch. It fits a value of half the write buffers, its key, and
+    /// the caller's note.
     pub(crate) fn batch_limit_bytes(&self) -> u64 {
         (self.write_budget_bytes() / 2 + 2 * KEY_BYTES_MAX as u64).min(u64::from(u32::MAX))
     }
 
-    /// Longest value.
+    /// Returns the maximum size of a value.
     pub(crate) fn value_limit_bytes(&self) -> u64 {
         self.max_value_bytes.unwrap_or((self.memory_bytes / 8).min(512 << 20))
     }
 }
 
-/// How one tree behaves; fixed when it is created.
+/// The configuration of a tree, which is fixed when the tree is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TreeSettings {
-    /// Keeps no history: a shadowed entry goes once no snapshot sees it, whatever its version. Such a tree has no `floor`.
+    /// Whether the tree keeps no history: a shadowed entry is dropped once no snapshot sees it, whatever its
+    /// version. Such a tree has no `floor`.
     pub newest_only: bool,
 }
 
 impl TreeSettings {
-    /// A tree that keeps the history above its floor (the default).
+    /// Returns the settings of a tree that keeps the history above its floor. This is the default.
     pub fn with_history() -> TreeSettings {
         TreeSettings { newest_only: false }
     }
 
-    /// A tree of which only the newest entry of each key counts.
+    /// Returns the settings of a tree that keeps only the newest entry of each key.
     pub fn newest_only() -> TreeSettings {
         TreeSettings { newest_only: true }
     }
 }
 
-/// Time as the store sees it. Comes in from outside, so that a simulation replays.
+/// The store's source of time. It is injected so that simulations are reproducible.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since some fixed moment; never runs backwards.
+    /// Returns the time since an arbitrary fixed point. It never decreases.
     fn monotonic(&self) -> Duration;
-    /// Milliseconds since 1970, for the "created at" of files.
+    /// Returns the milliseconds since the Unix epoch, for the creation time of files.
     fn unix_ms(&self) -> u64;
-    /// Time since the machine was started, suspension included: it can't be set, so it shows
-    /// whether [`Clock::unix_ms`] was set.
+    /// Returns the time since boot, including suspension. This clock cannot be set, so it reveals whether
+    /// [`Clock::unix_ms`] was stepped.
     fn boot(&self) -> Duration {
         self.monotonic()
     }
-    /// Identifies the run of the machine that [`Clock::boot`] counts from, where the system has an
-    /// id for it.
+    /// Returns the id of the boot that [`Clock::boot`] counts from, if the system provides one.
     fn boot_id(&self) -> Option<String> {
         None
     }
@@ -223,7 +246,7 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// A clock that counts from now.
+    /// Creates a clock whose monotonic time starts now.
     #[expect(clippy::disallowed_methods, reason = "this is the injected clock")]
     pub fn new() -> SystemClock {
         SystemClock { origin: std::time::Instant::now() }
@@ -263,19 +286,23 @@ impl Clock for SystemClock {
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const BOOT_CLOCK: ClockId = ClockId::Boottime;
 
-/// Here the monotonic clock is the one that continues while the machine sleeps.
+/// On these systems, the monotonic clock continues while the machine sleeps.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
-/// Is told of entries that flushes and compactions delete because they have expired: see [`Parts::expiry_listener`].
+/// Receives notifications of expired entries that flushes and compactions delete. See
+/// [`Parts::expiry_listener`].
 pub trait ExpiryListener: Send + Sync + 'static {
-    /// So many entries of a tree are deleted now, each the newest of its key among those that were looked at; the tree may have a newer one elsewhere.
-    /// `some` are keys of them, with versions that these entries do not exceed: all of them, or a few at even distances. What fails and is done again
-    /// is told again. Called by the store's background threads. It may read the tree, and must not write.
+    /// Reports that `entries` entries of a tree are being deleted. Each was the newest entry of its key in
+    /// the job's input; the tree may have a newer one elsewhere. `some` lists all of their keys or an evenly
+    /// spaced sample, each with an upper bound on the entry's version. A job that fails and is retried
+    /// reports its entries again.
+    ///
+    /// Called on the store's background threads. It may read the tree, but must not write.
     fn expired(&self, tree: &str, entries: u64, some: &[(Bytes, Version)]);
 }
 
-/// What a store is made of: replaced in simulations.
+/// The dependencies of a store, which simulations replace.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Parts {
@@ -283,17 +310,17 @@ pub struct Parts {
     pub fs: Arc<dyn Fs>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Who is told of entries that are deleted because they have expired. Default: no listener.
+    /// The listener that is notified when expired entries are deleted. Default: none.
     pub expiry_listener: Option<Arc<dyn ExpiryListener>>,
 }
 
 impl Parts {
-    /// The machine's file system and clock.
+    /// Returns the machine's file system and clock.
     pub fn real() -> Parts {
         Parts::new(Arc::new(StdFs), Arc::new(SystemClock::new()))
     }
 
-    /// A store of the given parts.
+    /// Combines a file system and a clock, without an expiry listener.
     pub fn new(fs: Arc<dyn Fs>, clock: Arc<dyn Clock>) -> Parts {
         Parts { fs, clock, expiry_listener: None }
     }

@@ -1,4 +1,5 @@
-//! A new immutable file: written under a temporary name, synced, then renamed. Nothing of it is seen under its name before it is whole.
+//! Writes a new immutable file under a temporary name, syncs it, and then renames it. The file is never
+//! visible under its final name before it is complete.
 
 use crate::checksum::FileHasher;
 use crate::error::{Error, Result};
@@ -8,10 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes gathered before they are handed to the file system. Each file has a buffer of its own, whose pages cost more than the calls that a larger one saves.
+/// The size of the write buffer. Each file allocates its own, and the extra pages of a larger buffer would
+/// cost more than the system calls that it saves.
 const WRITE_BUFFER_BYTES: usize = 192 << 10;
 
-/// The temporary file, and what was not yet handed to it. Dropped before [`Output::finish`] it removes the file.
+/// A temporary file and its write buffer. Dropping it before [`Output::finish`] removes the file.
 pub(crate) struct Output {
     fs: Arc<dyn Fs>,
     path: PathBuf,
@@ -23,14 +25,14 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Starts the file that will be at `path`.
+    /// Creates the temporary file for `path`.
     pub(crate) fn create(fs: Arc<dyn Fs>, path: &Path) -> Result<Output> {
         let mut name = path.as_os_str().to_owned();
         name.push(".tmp");
         let path = PathBuf::from(name);
         let mut created = fs.create(&path);
         if created.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AlreadyExists) {
-            // Left by a process that died while it wrote this very file: nothing points at it.
+            // A process died while writing this file. Nothing refers to it.
             fs.remove(&path).map_err(|e| Error::io("remove", &path, e))?;
             created = fs.create(&path);
         }
@@ -38,12 +40,12 @@ impl Output {
         Ok(Output { fs, path, file, buffer: Vec::new(), written: 0, hasher: FileHasher::new(), done: false })
     }
 
-    /// Where the next byte will be.
+    /// Returns the file offset of the next byte.
     pub(crate) fn offset(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    /// What is gathered: bytes are appended here, then [`Output::drain_if_full`] is called.
+    /// Returns the write buffer. Call [`Output::drain_if_full`] after appending to it.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
     }
@@ -65,7 +67,7 @@ impl Output {
         Ok(())
     }
 
-    /// Makes the file durable and gives it its name; answers its length and hash.
+    /// Syncs the file and renames it to `path`. Returns its length and hash.
     pub(crate) fn finish(mut self, path: &Path) -> Result<(u64, u128)> {
         self.drain()?;
         if !is_mutated(Mutation::TableNotSynced) {

@@ -1,11 +1,12 @@
-//! A hint to the processor. A plain load holds up all that comes behind it, at the latest at the next lock; this does not.
+//! CPU prefetch hints. A plain load stalls the instructions after it, at the latest at the next lock; a
+//! prefetch does not.
 
-/// What the processor loads at once.
+/// The size of a CPU cache line.
 const LINE_BYTES: usize = 64;
-/// Beyond this it loads ahead by itself.
+/// Beyond this length, the hardware prefetcher takes over.
 const PREFETCHED_BYTES_MAX: usize = 512;
 
-/// Begins to bring values that follow one another into the processor's caches; of many, the first ones.
+/// Prefetches a slice into the CPU caches, or only its start if it is long.
 #[inline]
 pub(crate) fn prefetch_all<T>(values: &[T]) {
     let size = size_of::<T>().max(1);
@@ -13,7 +14,7 @@ pub(crate) fn prefetch_all<T>(values: &[T]) {
     values.iter().step_by((LINE_BYTES / size).max(1)).chain(values.last()).for_each(prefetch);
 }
 
-/// Begins to bring the cache line of a value into the processor's caches.
+/// Prefetches the cache line of a value into the CPU caches.
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the instruction has no safe interface")]
 #[inline]
@@ -23,7 +24,7 @@ pub(crate) fn prefetch<T>(value: &T) {
     unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) }
 }
 
-/// The same on 64-bit ARM.
+/// Prefetches the cache line of a value into the CPU caches.
 #[cfg(target_arch = "aarch64")]
 #[expect(unsafe_code, reason = "the instruction has no safe interface")]
 #[inline]
@@ -35,6 +36,6 @@ pub(crate) fn prefetch<T>(value: &T) {
     }
 }
 
-/// Other processors get no hint.
+/// Does nothing on other architectures.
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(crate) fn prefetch<T>(_: &T) {}

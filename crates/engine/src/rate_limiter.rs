@@ -1,29 +1,29 @@
-//! A rate for work in the background: a token bucket that can go into debt. Bytes are charged when
-//! they were read or written; callers that can wait then wait until they are paid for. The caller
-//! gives the time.
+//! A rate limiter for background work: a token bucket that can go into debt. Bytes are charged after they
+//! were read or written, and callers that can wait then wait until the debt is paid off. The caller supplies
+//! the time.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// What was not used lately can be used at once, for so long.
+/// The maximum idle time whose unused allowance can be spent in a burst.
 const BURST: Duration = Duration::from_millis(250);
 
 pub(crate) struct RateLimiter {
     bytes_per_second: Option<u64>,
-    /// When all that was charged is paid for, on the store's clock.
+    /// The time, on the store's clock, at which all charged bytes are paid for.
     paid_at: Mutex<Duration>,
     waited_micros: AtomicU64,
 }
 
 impl RateLimiter {
-    /// So many bytes a second; 0 for as many as there are.
+    /// Creates a limiter with the given rate. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64) -> RateLimiter {
         let bytes_per_second = Some(bytes_per_second).filter(|&rate| rate > 0);
         RateLimiter { bytes_per_second, paid_at: Mutex::default(), waited_micros: AtomicU64::new(0) }
     }
 
-    /// Takes bytes that were read or written.
+    /// Charges bytes that were read or written.
     pub(crate) fn charge(&self, bytes: u64, now: Duration) {
         let Some(rate) = self.bytes_per_second else { return };
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
@@ -32,18 +32,18 @@ impl RateLimiter {
         *paid_at = (*paid_at).max(now.saturating_sub(BURST)).saturating_add(cost);
     }
 
-    /// How long it takes until all is paid for.
+    /// Returns the time until the debt is paid off.
     pub(crate) fn owed(&self, now: Duration) -> Duration {
         self.paid_at.lock().saturating_sub(now)
     }
 
-    /// Drops what is owed: the work was urgent, and is not to be paid for when it no longer is.
+    /// Cancels the debt, so that urgent work does not delay later work.
     pub(crate) fn forgive(&self, now: Duration) {
         let mut paid_at = self.paid_at.lock();
         *paid_at = (*paid_at).min(now);
     }
 
-    /// Adds up how long callers waited.
+    /// Adds to the total time that callers have waited.
     pub(crate) fn waited(&self, time: Duration) {
         self.waited_micros.fetch_add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }

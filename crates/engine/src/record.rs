@@ -1,10 +1,11 @@
-//! A batch as it is in the log: its operations, one after the other.
+//! The log encoding of a batch, which is the concatenation of its operations.
 //!
 //! ```text
 //! operation = head · [tree: varint] · [version: u64] · [expires_at: varint] · [tag: u8] · [key length: varint · key] · [payload length: varint · payload]
 //! head      = code (4 bits) | 0x10 expires_at follows | 0x20 tag follows | 0x40 tree as before | 0x80 version as before
 //! ```
-//! Integers are little endian. Key and payload are there where the code has them (a note has no key, a tombstone no payload).
+//! Integers are little endian. The code determines whether key and payload are present: a note has no key,
+//! and a tombstone has no payload.
 #![warn(clippy::indexing_slicing)]
 
 use crate::types::TreeId;
@@ -31,7 +32,8 @@ pub(crate) struct Operation<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// What the operation before had, on either side: most batches write one tree at one version.
+/// The tree and version of the previous operation, tracked by both the encoder and the decoder. Most batches
+/// write one tree at one version, so these fields can usually be omitted.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Last {
     tree: Option<TreeId>,
@@ -93,7 +95,8 @@ pub(crate) fn push(out: &mut Vec<u8>, last: &mut Last, operation: &Operation<'_>
     *last = Last { tree: Some(operation.tree), version: Some(operation.version) };
 }
 
-/// Reads the operations of a record, in order. An error says what was expected and ends it.
+/// Iterates over the operations of a record, in order. An error describes what was expected and ends the
+/// iteration.
 pub(crate) struct Operations<'a> {
     rest: &'a [u8],
     last: Last,

@@ -1,4 +1,5 @@
-//! Opening a store: lock, format, manifest, files, log, in this order. Nothing is removed before what was read of the manifest is durable.
+//! Opens a store: takes the lock, then checks the format, the manifest, the files and the log, in this order.
+//! No file is removed before the recovered manifest state is durable.
 
 use crate::ballast;
 use crate::cache::{Cache, CacheSettings};
@@ -23,15 +24,15 @@ use std::sync::Arc;
 
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
-/// A new store has this format, which earlier programs know too.
+/// The format of a new store, which earlier releases can also read.
 const FORMAT_FIRST: u32 = 1;
-/// With purge markers and what they cover.
+/// The format that adds purge markers and the keys that they cover.
 pub(crate) const FORMAT_NEWEST: u32 = 2;
 const FORMATS: &str = "1 and 2";
-/// Space in the log's buffer beside the largest batch.
+/// The space in the log buffer in addition to the largest batch.
 const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 
-/// Recovers the store of a folder, or makes an empty one.
+/// Recovers the store in a directory, or creates an empty one.
 pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shared> {
     let fs = Arc::clone(&parts.fs);
     let files = files_in(path, &settings, &parts);
@@ -42,8 +43,8 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     if is_new {
         let names = fs.list(path).map_err(|e| Error::io("list", path, e))?;
         if names.iter().all(|entry| entry.name == LOCK) {
-            // An empty folder was made for the store. If that fails, the caller gets the reason
-            // below.
+            // The directory is empty, so it was created for this store and can be made private. If that
+            // fails, the warning below reports it.
             drop(fs.close_to_others(path));
         }
         write_format(&*fs, path, format)?;
@@ -65,11 +66,11 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         warn_if_open_to_others(&*fs, &log_dir);
     }
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
-    // What is held back, and segments of the log that were never used, give space for a manifest on a full device.
+    // On a full disk, the ballast and unused log segments provide the space for a new manifest.
     ballast::release_if_short(&*fs, path, settings.disk_reserve_bytes);
     let versions = VersionSet::begin(Arc::clone(&fs), path, number + 1, state)?;
-    // Only now: the last edit that was read may be one whose sync failed, or never came. A power
-    // failure would bring back the state before it, which names the files that the edit removed.
+    // Orphans can be removed only now, because the last edit that was read may never have been synced. A
+    // power failure would then restore the previous state, which refers to the files that the edit removed.
     versions.read(|state| check_files(&files, state, Orphans::Removed))?;
     log.prepare(true);
     let published = stored.before_first();
@@ -88,7 +89,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     });
     let begun = shared.parts.clock.monotonic();
     let (replayed, operations) = shared.replay(&stored, fresh)?;
-    // After a clean shutdown the log ends where it said.
+    // After a clean shutdown the log ends at the recorded sequence, and there is no recovery to report.
     if operations > 0 && replayed.next_sequence - 1 > log_settings.reaches {
         let took = shared.parts.clock.monotonic().saturating_sub(begun).as_millis();
         tracing::info!(event = "recovered", "recovered {operations} operations from the log in {took} ms");
@@ -99,7 +100,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     shared.fit_rows();
     ballast::hold_back_what_is_free(&*fs, path, shared.settings.disk_reserve_bytes);
     if shared.settings.wal_retention == WalRetention::All {
-        // A crash may have come between a change of the trees' names and this.
+        // A crash may have occurred between a change of tree names and the update of the catalog.
         shared.versions.read(|state| write_catalog(&*fs, &log_dir, state))?;
     }
     Ok(shared)
@@ -128,8 +129,8 @@ fn tell_torn(torn: &Torn, last: Sequence) {
     );
 }
 
-/// What would keep a store of this state from being opened, as far as its folders and its log show.
-/// Nothing is changed.
+/// Checks the directories and the log for problems that would prevent opening a store with this state.
+/// Modifies nothing.
 pub(crate) fn inspect(
     path: &Path,
     settings: &Settings,
@@ -141,12 +142,13 @@ pub(crate) fn inspect(
     let log_dir = settings.log_dir(path);
     let log_settings = log_settings(fs, path, settings, state)?;
     if !fs.exists(&log_dir).map_err(|e| Error::io("look for", &log_dir, e))? {
-        // An opening would make an empty one: right for a checkpoint, which has no log until then.
+        // Opening would create an empty log. That is correct for a checkpoint, which has no log until it is
+        // first opened.
         let nothing = LogFound { next_sequence: log_settings.begins_at, ..LogFound::default() };
         let lost = || Error::damaged(&log_dir, 0, "the folder of the log", "no folder");
         return log_settings.may_be_empty().then_some(nothing).ok_or_else(lost);
     }
-    // Every manifest says which ids were given.
+    // Every manifest records the next file id, so 0 means that there is no manifest.
     let fresh = state.next_file == 0;
     wal::inspect(fs, &log_dir, &log_settings, &mut |first, record| match fresh {
         true => Err(log_without_manifest(path, &log_dir)),
@@ -154,7 +156,7 @@ pub(crate) fn inspect(
     })
 }
 
-/// Whether a record of the log can be read to its end.
+/// Checks that a log record can be decoded completely.
 fn check_record(log_dir: &Path, first: Sequence, record: &[u8]) -> Result<()> {
     Operations::new(record)
         .try_for_each(|operation| operation.map(drop))
@@ -165,7 +167,7 @@ pub(crate) fn bad_record(log_dir: &Path, first: Sequence, what: &str) -> Error {
     Error::damaged(log_dir, 0, format!("{what} in the record at sequence {first}"), "other bytes")
 }
 
-/// The log of a store without a manifest.
+/// Returns the error for a store that has a log but no manifest.
 pub(crate) fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
     Error::damaged(
         &path.join("CURRENT"),
@@ -179,8 +181,7 @@ pub(crate) fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
     )
 }
 
-/// Warns the owner of a folder that other users may enter it, and says how to change that: data,
-/// values and passwords are there.
+/// Logs a warning, with the remedy, if other users can access the directory. It contains data and passwords.
 pub(crate) fn warn_if_open_to_others(fs: &dyn Fs, dir: &Path) {
     if fs.is_open_to_others(dir).unwrap_or(false) {
         let dir = dir.display();
@@ -196,7 +197,8 @@ fn take_lock(fs: &dyn Fs, path: &Path) -> Result<Box<dyn Send + Sync>> {
     fs.lock(&file).map_err(|error| lock_refused(path, &file, error))
 }
 
-/// Keeps others from opening a store while it is read. Writes nothing: a store without the file was never opened, or lies where nothing can be written.
+/// Prevents other processes from opening a store while it is being read. Does not create the lock file: a
+/// store without one was never opened or is on read-only storage.
 pub(crate) fn lock_closed(fs: &dyn Fs, path: &Path) -> Result<Option<Box<dyn Send + Sync>>> {
     let file = path.join(LOCK);
     fs.lock_existing(&file).map_err(|error| lock_refused(path, &file, error))
@@ -213,12 +215,13 @@ fn format_content(format: u32) -> String {
     format!("kvorum store\nformat {format}\n")
 }
 
-/// Marks a folder as a store of this format.
+/// Marks a directory as a store of this format.
 pub(crate) fn write_format(fs: &dyn Fs, path: &Path, format: u32) -> Result<()> {
     write_whole(fs, path, FORMAT, format_content(format).as_bytes())
 }
 
-/// The format of a store's folder; `None` if it holds no store yet. Refuses what this program does not know.
+/// Returns the format of a store's directory, or `None` if it contains no store yet. Fails if the format is
+/// unknown.
 pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
     let file = path.join(FORMAT);
     if !fs.exists(&file).map_err(|e| Error::io("look for", &file, e))? {
@@ -230,7 +233,7 @@ pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
     let content = String::from_utf8_lossy(&content);
     let known = (FORMAT_FIRST..=FORMAT_NEWEST).find(|&format| content == format_content(format));
     let unknown = || {
-        // Its number if it is one: that says which program to look for.
+        // Report the format number if there is one, because it identifies the release that is needed.
         let number = content.strip_prefix("kvorum store\nformat ").and_then(|rest| rest.strip_suffix('\n'));
         let found = number.map_or_else(|| format!("{content:?}"), str::to_owned);
         Error::UnknownFormat { path: path.to_owned(), found, supported: FORMATS }
@@ -242,14 +245,16 @@ pub(crate) fn format_is_missing(path: &Path) -> Error {
     Error::damaged(&path.join(FORMAT), 0, "the format of the store", "no file")
 }
 
-/// The manifest's number and what it says; 0 for a store that has none yet.
+/// Returns the manifest's number and the state that it describes. The number is 0 if there is no manifest
+/// yet.
 pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64, StoreState)> {
     let mut state = StoreState::default();
     if is_new {
         return Ok((0, state));
     }
     let Some(stored) = read_manifest(fs, path)? else {
-        // A crash may have come between marking the folder and the first manifest. Trees and files come after it.
+        // A crash may have occurred between writing `FORMAT` and the first manifest. In that case there are
+        // no trees or data files yet.
         return if holds_data(fs, path)? { Err(current_is_missing(path)) } else { Ok((0, state)) };
     };
     for change in stored.changes {
@@ -262,7 +267,7 @@ pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64,
     Ok((stored.number, state))
 }
 
-/// Whether a folder without `CURRENT` holds files that only a store with one has made.
+/// Returns whether a directory without `CURRENT` contains files that are only created after `CURRENT`.
 fn holds_data(fs: &dyn Fs, path: &Path) -> Result<bool> {
     for (folder, extension) in [("tables", ".sst"), ("blobs", ".blob")] {
         let dir = path.join(folder);
@@ -280,14 +285,15 @@ fn holds_data(fs: &dyn Fs, path: &Path) -> Result<bool> {
     Ok(rescue(fs, path)?.is_some())
 }
 
-/// What becomes of files that no edit names.
+/// The treatment of files that the manifest does not refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Orphans {
     Removed,
     Left,
 }
 
-/// Every file of the set must be there; what no edit knows is removed, if its id says that it was ours.
+/// Checks that every file in the manifest exists. With `Orphans::Removed`, also removes unreferenced files
+/// whose id was allocated by this store.
 fn check_files(files: &Files, state: &StoreState, orphans: Orphans) -> Result<()> {
     let tables = state.tables().map(|meta| meta.id).collect();
     let blobs = state.trees.values().flat_map(|tree| tree.blobs.keys().copied()).collect();
@@ -304,7 +310,7 @@ fn check_dir(
     removed_below: u64,
 ) -> Result<()> {
     let mut missing = live.clone();
-    // An opening creates the folder if it is missing.
+    // Opening the store creates the directory if it is missing.
     let there = files.fs.exists(dir).map_err(|e| Error::io("look for", dir, e))?;
     let entries = if there { files.fs.list(dir) } else { Ok(Vec::new()) };
     for entry in entries.map_err(|e| Error::io("list", dir, e))? {
@@ -333,7 +339,7 @@ fn check_dir(
     }
 }
 
-/// How the log is kept, and what the manifest and the mark of the last clean shutdown say of it.
+/// Derives the log's settings from the configuration, the manifest and the clean-shutdown marker.
 pub(crate) fn log_settings(
     fs: &dyn Fs,
     path: &Path,

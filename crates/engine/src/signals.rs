@@ -1,9 +1,9 @@
-//! What wakes the store's own threads: a flush or a compaction is wanted, or the store closes.
+//! Signals that wake the background threads when a flush or compaction is needed or the store closes.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
-/// What the workers wait for.
+/// The conditions that the background threads wait for.
 #[derive(Default)]
 pub(crate) struct Signals {
     wanted: Mutex<Wanted>,
@@ -39,14 +39,14 @@ impl Signals {
         self.changed.notify_all();
     }
 
-    /// Waits for a time, or until the store closes: then `false`.
+    /// Sleeps for `time`. Returns `false` early if the store closes.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let mut wanted = self.wanted.lock();
         let _ = self.changed.wait_while_for(&mut wanted, |wanted| !wanted.stop, time);
         !wanted.stop
     }
 
-    /// Waits until a flush is wanted, or for a time; `false` when the store closes.
+    /// Waits until a flush is requested or `time` has passed. Returns `false` if the store closes.
     pub(crate) fn await_flush(&self, time: Duration) -> bool {
         let mut wanted = self.wanted.lock();
         let _ = self.changed.wait_while_for(&mut wanted, |wanted| !wanted.stop && !wanted.flush, time);
@@ -54,7 +54,7 @@ impl Signals {
         !wanted.stop
     }
 
-    /// Waits until a compaction is wanted, or for a time; `false` when the store closes.
+    /// Waits until a compaction is requested or `time` has passed. Returns `false` if the store closes.
     pub(crate) fn await_compaction(&self, time: Duration) -> bool {
         let mut wanted = self.wanted.lock();
         let _ = self.changed.wait_while_for(&mut wanted, |wanted| !wanted.stop && !wanted.compact, time);

@@ -1,4 +1,4 @@
-//! Snapshots: a sequence that compaction respects as long as it is held.
+//! Snapshots. A snapshot pins a sequence, and compaction preserves the data that is visible at it.
 
 use crate::types::Sequence;
 use parking_lot::Mutex;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A moment of the whole store, over all trees. What it sees stays readable until it is dropped.
+/// A consistent point-in-time view of all trees of a store. Its data stays readable until it is dropped.
 #[derive(Clone)]
 pub struct Snapshot {
     held: Arc<Held>,
@@ -18,14 +18,15 @@ struct Held {
     taken: Duration,
 }
 
-/// The snapshots that are held: how many of each sequence, and since when the oldest is.
+/// The live snapshots, counted by sequence and creation time.
 #[derive(Default)]
 pub(crate) struct Snapshots {
     live: Mutex<BTreeMap<(Sequence, Duration), usize>>,
 }
 
 impl Snapshots {
-    /// Holds the sequence that `visible` answers. It is asked under the lock that compactions take to read the list, so that none misses it.
+    /// Takes a snapshot at the sequence that `visible` returns. `visible` is called under the lock that
+    /// compactions take to read the list, so no compaction misses the snapshot.
     pub(crate) fn take(self: &Arc<Self>, visible: impl FnOnce() -> Sequence, now: Duration) -> Snapshot {
         let mut live = self.live.lock();
         let sequence = visible();
@@ -33,21 +34,21 @@ impl Snapshots {
         Snapshot { held: Arc::new(Held { live: Arc::clone(self), sequence, taken: now }) }
     }
 
-    /// The sequences held, lowest first, each once.
+    /// Returns the distinct sequences of the live snapshots, in ascending order.
     pub(crate) fn sequences(&self) -> Vec<Sequence> {
         let mut sequences: Vec<_> = self.live.lock().keys().map(|(sequence, _)| *sequence).collect();
         sequences.dedup();
         sequences
     }
 
-    /// When the oldest was taken.
+    /// Returns the creation time of the oldest live snapshot.
     pub(crate) fn oldest(&self) -> Option<Duration> {
         self.live.lock().keys().map(|(_, taken)| *taken).min()
     }
 }
 
 impl Snapshot {
-    /// Everything up to this sequence is seen.
+    /// Returns the highest sequence that the snapshot sees.
     pub fn sequence(&self) -> Sequence {
         self.held.sequence
     }

@@ -1,4 +1,5 @@
-//! Admission: how much may be in memory before writes are slowed, and before they are refused; and whether the device has space.
+//! Write admission control. Throttles and then rejects writes as the memtables fill up, and rejects them when
+//! the disk is full.
 
 use crate::error::{Error, Result};
 use crate::options::{Clock, Parts, Settings};
@@ -11,43 +12,46 @@ use std::sync::atomic::{
 use std::task::Waker;
 use std::time::Duration;
 
-/// Flushing speed assumed until it was measured.
+/// The flush throughput that is assumed until it has been measured.
 const FLUSH_BYTES_PER_SECOND: u64 = 50 << 20;
 const FLUSH_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// Longest time that a refused writer is asked to wait.
+/// The longest time that a rejected writer is asked to wait.
 const RETRY_MAX: Duration = Duration::from_millis(50);
 const RETRY_MIN: Duration = Duration::from_micros(200);
-/// Level 0 of a tree may hold this many times the write buffers before writes are slowed, and this many when they are slowest.
+/// Writes are throttled once level 0 of a tree holds this multiple of the write buffers. Throttling is
+/// strongest at `DEBT_MOST`.
 const DEBT_SLOW: u64 = 4;
-/// With this many times the write buffers, compaction does not keep to its rate any more: more than what it begins at.
+/// Compaction ignores its rate limit once level 0 holds this multiple of the write buffers. This is above the
+/// size that triggers a compaction.
 const DEBT_PRESSES: u64 = 3;
 const DEBT_MOST: u64 = 16;
-/// However full it is, some writes go through: this part of what flushing sustains.
+/// The minimum write rate under throttling, as a percentage of the flush throughput.
 const ROOM_PERCENT_MIN: u64 = 5;
-/// The device is asked for its free space after this part of the reserve was written, or this often while it is short of it.
+/// Free disk space is checked this many times per reserve's worth of written bytes, and every `DISK_RECHECK`
+/// while it is below the reserve.
 const DISK_CHECKS_PER_RESERVE: u64 = 16;
 const DISK_RECHECK: Duration = Duration::from_millis(100);
 
 pub(crate) struct Stall {
     /// Bytes in memtables, sealed ones included.
     used: AtomicU64,
-    /// From here on something is flushed.
+    /// The memory usage at which flushing starts.
     flush_from: u64,
-    /// From here on writes are slowed to what flushing sustains.
+    /// The memory usage at which writes are throttled to the flush throughput.
     slow_from: u64,
-    /// From here on they are refused.
+    /// The memory usage at which writes are rejected.
     limit: u64,
     flush_bytes_per_second: AtomicU64,
-    /// When the next write of the slowed zone is due, in nanoseconds of the store's clock.
+    /// The time at which the next throttled write is allowed, in nanoseconds of the store's clock.
     next_due: AtomicU64,
     refused: AtomicU64,
-    /// Bytes of the fullest level 0.
+    /// The size of the largest level 0, in bytes.
     debt: AtomicU64,
     longest_pause_micros: AtomicU64,
     turn: Mutex<()>,
     freed: Condvar,
-    /// How often memory was freed or compaction caught up, and the callers that await the next
-    /// time.
+    /// The number of times that memory was freed or compaction caught up. `awaiting` holds the tasks that
+    /// wait for the next time.
     easings: AtomicU64,
     awaiting: Mutex<Vec<Waker>>,
     disk: Disk,
@@ -55,7 +59,7 @@ pub(crate) struct Stall {
 
 struct Disk {
     reserve: u64,
-    /// Bytes written since the device was last asked.
+    /// The bytes written since the last check of the free space.
     unchecked: AtomicU64,
     low: AtomicBool,
     last: Mutex<(Duration, u64)>,
@@ -87,7 +91,7 @@ impl Stall {
         }
     }
 
-    /// Whether a write of this size may continue.
+    /// Admits or rejects a write of this size.
     pub(crate) fn admit(&self, bytes: u64, parts: &Parts, path: &Path) -> Result<()> {
         self.disk.admit(bytes, parts, path)?;
         let used = self.used.load(Relaxed);
@@ -102,7 +106,7 @@ impl Stall {
         admitted
     }
 
-    /// Whether a write would be taken now; takes nothing itself.
+    /// Checks whether a write would be admitted now, without reserving anything.
     pub(crate) fn admission(&self, parts: &Parts, path: &Path) -> Result<()> {
         self.disk.admit(0, parts, path)?;
         let used = self.used.load(Relaxed);
@@ -112,7 +116,7 @@ impl Stall {
         self.due(used, 0, now_nanos(&*parts.clock)).map(drop)
     }
 
-    /// Takes a write that can't turn back: those that can are held back the longer.
+    /// Accounts for a write that cannot be retried. Other writes are delayed correspondingly longer.
     pub(crate) fn admitted(&self, bytes: u64, parts: &Parts, path: &Path) -> Result<()> {
         self.disk.admit(bytes, parts, path)?;
         let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
@@ -123,8 +127,8 @@ impl Stall {
         Ok(())
     }
 
-    /// Takes a write that frees space, or that the store can't do without: the reserve is there for it. Held back by nothing while the device is full,
-    /// because then memory can't be flushed.
+    /// Admits a write that frees space or is essential to the store, and so may use the disk reserve. It is
+    /// not throttled while the disk is full, because memtables cannot be flushed then.
     pub(crate) fn admit_to_reserve(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
         let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
         if self.is_out_of_space() || !self.is_slow(used, debt) {
@@ -133,7 +137,7 @@ impl Stall {
         self.rate_limiter(used, debt, bytes, clock)
     }
 
-    /// Whether less than the reserve was free at the last look.
+    /// Returns whether the free space was below the reserve at the last check.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.disk.low.load(Relaxed)
     }
@@ -143,12 +147,12 @@ impl Stall {
         self.is_out_of_space().then(|| self.disk.full(self.disk.last.lock().1, path))
     }
 
-    /// Learns what is free on the device.
+    /// Records the free disk space.
     pub(crate) fn note_free(&self, now: Duration, free_bytes: u64) {
         self.disk.note(&mut self.disk.last.lock(), now, free_bytes);
     }
 
-    /// Whether writes would soon be slowed for what compaction has not brought down.
+    /// Returns whether writes would soon be throttled because of the compaction backlog.
     pub(crate) fn presses(&self) -> bool {
         self.used.load(Relaxed) >= self.slow_from || self.debt.load(Relaxed) >= self.limit * DEBT_PRESSES
     }
@@ -157,14 +161,14 @@ impl Stall {
         used >= self.slow_from || debt >= self.limit * DEBT_SLOW
     }
 
-    /// In the slowed zone writes get what flushing sustains, and less the fuller it is, or the more compaction lags behind.
+    /// Throttles writes to the flush throughput, and further as memory fills up or compaction falls behind.
     fn rate_limiter(&self, used: u64, debt: u64, bytes: u64, clock: &dyn Clock) -> Result<()> {
         let now = self.due(used, bytes, now_nanos(clock))?;
         self.next_due.store(now.saturating_add(self.cost_nanos(used, debt, bytes)), Relaxed);
         Ok(())
     }
 
-    /// Whether it is time for the next write of the slowed zone; answers the time given.
+    /// Returns `now` if the next throttled write is due, and `Busy` otherwise.
     fn due(&self, used: u64, bytes: u64, now: u64) -> Result<u64> {
         if used >= self.limit {
             return Err(busy(self.flush_nanos(used - self.limit + bytes)));
@@ -173,7 +177,7 @@ impl Stall {
         if due > now { Err(busy(due - now)) } else { Ok(now) }
     }
 
-    /// Time for which a write of this size holds the next ones back.
+    /// Returns the time by which a write of this size delays subsequent writes.
     fn cost_nanos(&self, used: u64, debt: u64, bytes: u64) -> u64 {
         let percent = |left: u64, of: u64| (left * 100 / of.max(1)).clamp(ROOM_PERCENT_MIN, 100);
         let memory = percent(self.limit.saturating_sub(used), self.limit - self.slow_from);
@@ -182,13 +186,13 @@ impl Stall {
         self.flush_nanos(bytes).saturating_mul(100) / memory.min(disk)
     }
 
-    /// What flushing this takes.
+    /// Returns the estimated time to flush `bytes`.
     fn flush_nanos(&self, bytes: u64) -> u64 {
         let rate = self.flush_bytes_per_second.load(Relaxed);
         u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(rate)).unwrap_or(u64::MAX)
     }
 
-    /// Counts memory taken; answers whether something should be flushed.
+    /// Adds to the memory usage. Returns whether a flush is needed.
     pub(crate) fn add(&self, bytes: u64) -> bool {
         self.used.fetch_add(bytes, Relaxed) + bytes >= self.flush_from
     }
@@ -209,7 +213,8 @@ impl Stall {
         self.easings.load(Acquire)
     }
 
-    /// Wakes this one at the next easing; `false` if there was one since `seen`.
+    /// Registers `waker` for the next time that memory is freed or compaction catches up. Returns `false` if
+    /// that has already happened since `seen`.
     pub(crate) fn await_easing(&self, seen: u64, waker: &Waker) -> bool {
         let mut awaiting = self.awaiting.lock();
         if self.easings() != seen {
@@ -221,13 +226,13 @@ impl Stall {
         true
     }
 
-    /// Waits until memory was freed, or for a time.
+    /// Waits until memory is freed or `time` has passed.
     pub(crate) fn wait(&self, time: Duration) {
         let mut turn = self.turn.lock();
         let _ = self.freed.wait_for(&mut turn, time);
     }
 
-    /// Learns how long a write was held back.
+    /// Records how long a write was delayed.
     pub(crate) fn paused(&self, time: Duration) {
         self.longest_pause_micros.fetch_max(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
@@ -236,14 +241,14 @@ impl Stall {
         Duration::from_micros(self.longest_pause_micros.load(Relaxed))
     }
 
-    /// Learns what the fullest level 0 holds.
+    /// Records the size of the largest level 0.
     pub(crate) fn set_debt(&self, bytes: u64) {
         if bytes < self.debt.swap(bytes, Relaxed) {
             self.eased();
         }
     }
 
-    /// Bytes that should be flushed now.
+    /// Returns the number of bytes that should be flushed now.
     pub(crate) fn excess(&self) -> u64 {
         let used = self.used.load(Relaxed);
         if used >= self.flush_from { used - self.flush_from / 2 } else { 0 }
@@ -253,12 +258,12 @@ impl Stall {
         self.used.load(Relaxed)
     }
 
-    /// How often a write was asked to come again.
+    /// Returns the number of writes that were rejected as `Busy`.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
     }
 
-    /// Learns how fast flushing is.
+    /// Updates the estimate of the flush throughput.
     pub(crate) fn flushed(&self, bytes: u64, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         let rate = (bytes.saturating_mul(1_000_000) / micros).max(FLUSH_BYTES_PER_SECOND_MIN);
@@ -285,7 +290,8 @@ impl Disk {
         let now = parts.clock.monotonic();
         let mut last = self.last.lock();
         if !self.low.load(Relaxed) || now >= last.0 + DISK_RECHECK {
-            // A device that does not say is taken as having space: the write itself will show.
+            // If the free space is unknown, assume that there is enough. Otherwise the write itself will
+            // fail.
             self.note(&mut last, now, parts.fs.free_bytes(path).unwrap_or(u64::MAX));
         }
         if self.low.load(Relaxed) { Err(self.full(last.1, path)) } else { Ok(()) }

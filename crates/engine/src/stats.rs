@@ -1,4 +1,4 @@
-//! What a store can say of itself.
+//! Store statistics.
 
 use crate::blob::live_bytes;
 use crate::cache::Rows;
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A store's figures at a moment. Counts are since it was opened.
+/// The statistics of a store at one point in time. Counters start when the store is opened.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct StoreStats {
-    /// Trees.
+    /// The number of trees.
     pub trees: u64,
     /// The last sequence that readers see.
     pub visible: Sequence,
@@ -27,83 +27,89 @@ pub struct StoreStats {
     pub pinned_bytes: u64,
     /// Memory of cached blocks, values and hot rows, in bytes.
     pub cache_bytes: u64,
-    /// Lookups in the cache that found nothing.
+    /// The number of cache misses.
     pub cache_misses: u64,
-    /// Lookups in the cache that found a block or a large value. Hot rows answer before it, and are not counted.
+    /// The number of cache hits for blocks and large values. Hot rows are checked before the cache and are
+    /// not counted.
     pub cache_hits: u64,
-    /// Tables.
+    /// The number of tables.
     pub tables: u64,
-    /// Their bytes.
+    /// The total size of the tables, in bytes.
     pub table_bytes: u64,
     /// Tables and bytes by level.
     pub levels: [LevelStats; LEVELS],
-    /// The most sources that a lookup in one of the trees may have to ask.
+    /// The maximum number of memtables and tables that a lookup in any tree may have to search.
     pub sources_max: u64,
-    /// How many sources a lookup may have to ask, in thousandths: the mean over all entries.
+    /// The number of memtables and tables that a lookup may have to search, in thousandths, averaged over all
+    /// entries.
     pub read_amplification_milli: u64,
-    /// Bytes of the deepest level in use of each tree, and of live values apart: about what a store without garbage would take.
+    /// The size of each tree's deepest non-empty level plus the live values in blob files. This estimates the
+    /// size of the store without garbage.
     pub settled_bytes: u64,
-    /// Entries of all versions, tombstones among them.
+    /// The number of entries, including old versions and tombstones.
     pub entries: u64,
     /// Bytes of blob files.
     pub blob_bytes: u64,
-    /// Of these, what no table points at any more.
+    /// The bytes in blob files that no table refers to any more.
     pub dead_blob_bytes: u64,
     /// Batches written.
     pub batches: u64,
-    /// Their bytes: what write amplification is counted against.
+    /// The total size of the written batches, which is the denominator of write amplification.
     pub user_bytes: u64,
-    /// Bytes that went to the log.
+    /// The bytes written to the log.
     pub log_written_bytes: u64,
     /// Bytes that flushes wrote.
     pub flushed_bytes: u64,
-    /// Flushes.
+    /// The number of flushes.
     pub flushes: u64,
-    /// Bytes that compaction has yet to bring where they belong: of level 0, and of levels beyond their targets.
+    /// The bytes that await compaction: those in level 0, and those by which other levels exceed their
+    /// targets.
     pub compaction_debt_bytes: u64,
-    /// What compactions have done.
+    /// Compaction statistics.
     pub compaction: CompactionStats,
-    /// How long compactions waited to keep to [`Settings::background_bytes_per_second`](crate::Settings::background_bytes_per_second).
+    /// The total time that compactions waited because of
+    /// [`Settings::background_bytes_per_second`](crate::Settings::background_bytes_per_second).
     pub background_wait: Duration,
-    /// Entries that came with a version not above what was sealed already.
+    /// The number of entries that were written with a version not above the largest sealed version.
     pub late_entries: u64,
     /// Retracts written.
     pub retracts: u64,
-    /// Segments of the log.
+    /// The number of log segments.
     pub wal_segments: u64,
-    /// Their bytes.
+    /// The total size of the log segments, in bytes.
     pub wal_bytes: u64,
-    /// The tree that holds back the oldest segment, with the first sequence that it needs.
+    /// The tree that pins the oldest log segment, and the first sequence that it needs.
     pub wal_pinned_by: Option<(Arc<str>, Sequence)>,
-    /// Writes that were asked to come again later.
+    /// The number of writes that were rejected as `Busy`.
     pub refused_writes: u64,
-    /// The longest that a write of [`Store::write_waiting`] was held back.
+    /// The longest delay of a write in [`Store::write_waiting`].
     pub longest_pause: Duration,
-    /// Snapshots' distinct moments that are held.
+    /// The number of distinct sequences that snapshots hold.
     pub snapshots: u64,
-    /// Age of the oldest of them.
+    /// The age of the oldest snapshot.
     pub oldest_snapshot_age: Option<Duration>,
-    /// Why the store takes no writes, if so.
+    /// The reason why the store is poisoned, if it is.
     pub poisoned: Option<String>,
 }
 
-/// A level of all trees.
+/// The totals of one level over all trees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LevelStats {
-    /// Tables.
+    /// The number of tables.
     pub tables: u64,
-    /// Their bytes.
+    /// The total size of the tables, in bytes.
     pub bytes: u64,
 }
 
 impl StoreStats {
-    /// Bytes written for each byte given, in thousandths: to the log, by flushes and compactions.
+    /// Returns the bytes written by the log, flushes and compactions per byte of user data, in thousandths.
     pub fn write_amplification_milli(&self) -> u64 {
         let written = self.log_written_bytes + self.flushed_bytes + self.compaction.written_bytes;
         written.saturating_mul(1000) / self.user_bytes.max(1)
     }
 
-    /// Bytes of tables and blob files for each byte that a store without garbage would take, in thousandths; 1000 for one without files.
+    /// Returns the size of the tables and blob files relative to the estimated size without garbage, in
+    /// thousandths. Returns 1000 for a store without files.
     pub fn space_amplification_milli(&self) -> u64 {
         let taken = self.table_bytes + self.blob_bytes;
         taken.saturating_mul(1000).checked_div(self.settled_bytes).unwrap_or(1000)
@@ -111,7 +117,7 @@ impl StoreStats {
 }
 
 impl Store {
-    /// Figures of the store as it is now.
+    /// Returns the current statistics of the store.
     pub fn stats(&self) -> StoreStats {
         let shared = &self.shared;
         let mut stats = figures(shared);
@@ -162,7 +168,7 @@ fn figures(shared: &Shared) -> StoreStats {
     }
 }
 
-/// Adds a tree's figures; answers how many sources a lookup in it may have to ask.
+/// Adds a tree's statistics. Returns the number of sources that a lookup in the tree may have to search.
 fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     let sources = tree.sources.load_full();
     stats.trees += 1;

@@ -1,4 +1,4 @@
-//! The words that every part of the engine shares.
+//! Basic types shared by all parts of the engine.
 
 use bytes::Bytes;
 
@@ -9,14 +9,15 @@ pub type TreeId = u32;
 /// whatever order the writes arrived.
 pub type Version = u64;
 
-/// An operation's place in the write-ahead log, assigned by the store, dense and rising. Within one batch operations are numbered in order.
-/// It decides between entries of the same key *and* version (the later wins) and what a reader may see.
+/// An operation's position in the write-ahead log. The store assigns sequences in increasing order without
+/// gaps, also within a batch. They determine what a reader may see, and break ties between entries with the
+/// same key *and* version: the later one wins.
 pub type Sequence = u64;
 
-/// Longest key, in bytes.
+/// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 65_535;
 
-/// What an entry is. The numbers are part of the file formats.
+/// The kind of an entry. The numbers are part of the file formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
@@ -30,12 +31,12 @@ pub enum Kind {
     Retract = 4,
     /// A tombstone over the whole tree: hides every entry with a version at or below its own.
     Clear = 5,
-    /// Opaque bytes of the caller under a version, apart from the keys.
+    /// Opaque bytes of the caller, indexed by version and separate from the keys.
     Note = 6,
 }
 
 impl Kind {
-    /// The kind that `byte` means in a file; `None` for a byte that no released format uses.
+    /// Decodes a kind from its byte in a file. Returns `None` for a byte that no released format uses.
     pub fn from_byte(byte: u8) -> Option<Kind> {
         match byte {
             1 => Some(Kind::Value),
@@ -49,11 +50,12 @@ impl Kind {
     }
 }
 
-/// Entries of a tree live in three spaces, apart from each other in memtables and tables alike. The numbers are part of the file formats.
+/// The three key spaces of a tree, which are kept separate in both memtables and tables. The numbers are part
+/// of the file formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Space {
-    /// Keys and what is under them: values, blob pointers, tombstones, retract markers.
+    /// Entries with keys: values, blob pointers, tombstones and retract markers.
     Data = 0,
     /// Notes by version, and retract markers of notes.
     Notes = 1,
@@ -61,7 +63,7 @@ pub(crate) enum Space {
     Clears = 2,
 }
 
-/// One entry as memtables, tables and iterators pass it on. Order: `(key ↑, version ↓, sequence ↓)`.
+/// An entry as it is passed between memtables, tables and iterators. Order: `(key ↑, version ↓, sequence ↓)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InternalEntry {
     /// The caller's key; empty for clears and notes, which live in spaces of their own.
@@ -70,11 +72,13 @@ pub(crate) struct InternalEntry {
     pub(crate) version: Version,
     /// The log sequence; 0 in a table whose entry no live snapshot distinguishes.
     pub(crate) sequence: Sequence,
-    /// What the entry is.
+    /// The kind of the entry.
     pub(crate) kind: Kind,
-    /// Whether its version was not above the largest version of the tree's sealed sources when it was written.
+    /// Whether the entry's version was not above the largest version in the tree's sealed memtables and
+    /// tables when it was written.
     pub(crate) late: bool,
-    /// When it expires, in the caller's time unit (Kvorum: Unix milliseconds); `None` for never.
+    /// The expiry time, in the caller's unit (Kvorum: Unix milliseconds), or `None` if the entry does not
+    /// expire.
     pub(crate) expires_at: Option<u64>,
     /// Opaque to the engine (strong namespaces: data type; available: `from`).
     pub(crate) tag: u8,
@@ -82,7 +86,7 @@ pub(crate) struct InternalEntry {
     pub(crate) payload: Bytes,
 }
 
-/// How safe a write is when its commit resolves.
+/// The durability that a write has when its commit resolves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Durability {
     /// In memory: lost with the process.

@@ -1,17 +1,17 @@
-//! What a reader asks for and what it gets.
+//! The parameters and results of reads.
 
 use crate::snapshot::Snapshot;
 use crate::types::{Kind, Sequence, Version};
 use bytes::Bytes;
 
-/// Which of the versions a reader sees. The default sees the newest of everything published.
+/// Selects the versions that a reader sees. The default sees the newest published version of every key.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The highest version to be seen.
+    /// The highest visible version.
     pub at: Version,
-    /// Versions at or below `at` that are not to be seen (pending elsewhere). Few.
+    /// Versions at or below `at` to hide, because they are still pending elsewhere. The list should be short.
     pub hidden: &'a [Version],
-    /// Reads the store as it was then, instead of as it is.
+    /// The snapshot to read from, instead of the current state.
     pub snapshot: Option<&'a Snapshot>,
 }
 
@@ -22,86 +22,87 @@ impl Default for View<'_> {
 }
 
 impl<'a> View<'a> {
-    /// The newest of everything.
+    /// Returns a view of the newest version of every key.
     pub fn newest() -> View<'static> {
         View::default()
     }
 
-    /// The state at a version: what is higher does not exist yet.
+    /// Returns a view of the state at `version`, which ignores higher versions.
     pub fn at(version: Version) -> View<'static> {
         View { at: version, ..View::default() }
     }
 
-    /// The same view with some versions hidden.
+    /// Returns this view with the given versions hidden.
     pub fn hiding(self, hidden: &'a [Version]) -> View<'a> {
         View { hidden, ..self }
     }
 
-    /// The same view of an earlier moment.
+    /// Returns this view, reading from `snapshot`.
     pub fn of(self, snapshot: &'a Snapshot) -> View<'a> {
         View { snapshot: Some(snapshot), ..self }
     }
 }
 
-/// Whether a found entry is a value or says that there is none.
+/// Whether a found entry is a value or a tombstone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FoundKind {
     /// A value.
     Value,
-    /// Deleted at this version: by a tombstone of the key, or by a clear of the tree (which answers for every key, also for one that never was).
+    /// The key was deleted at this version, by a tombstone or by a clear of the tree. A clear is returned for
+    /// every key, including keys that never existed.
     Tombstone,
 }
 
-/// What a view sees of a key.
+/// The entry that a view sees for a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The version that the caller gave it.
+    /// The version assigned by the caller.
     pub version: Version,
-    /// Its place in the log, so that a reader can wait until what it read is durable ([`Store::commit_at`](crate::Store::commit_at));
-    /// 0 for what has long been durable.
+    /// The entry's log sequence, which lets a reader wait until the entry is durable
+    /// ([`Store::commit_at`](crate::Store::commit_at)). 0 for entries that have long been durable.
     pub sequence: Sequence,
     /// Value or tombstone.
     pub kind: FoundKind,
     /// The value; empty for a tombstone.
     pub value: Bytes,
-    /// When it expires. The store never compares it with a clock.
+    /// The expiry time. The store never compares it with a clock.
     pub expires_at: Option<u64>,
     /// The caller's tag.
     pub tag: u8,
 }
 
 impl Found {
-    /// Whether it is a value.
+    /// Returns whether the entry is a value.
     pub fn is_value(&self) -> bool {
         self.kind == FoundKind::Value
     }
 }
 
-/// As [`Found`] without the value, which was not read.
+/// A [`Found`] without the value, which was not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FoundVersion {
-    /// The version that the caller gave it.
+    /// The version assigned by the caller.
     pub version: Version,
-    /// Its place in the log; 0 for what has long been durable.
+    /// The entry's log sequence. 0 for entries that have long been durable.
     pub sequence: Sequence,
     /// Value or tombstone.
     pub kind: FoundKind,
-    /// When it expires.
+    /// The expiry time.
     pub expires_at: Option<u64>,
     /// The caller's tag.
     pub tag: u8,
 }
 
-/// An answer that was to be had without waiting for the disk, or not.
+/// The result of a read that must not wait for the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cached<T = Option<Found>> {
-    /// The answer.
+    /// The result was available in memory.
     Ready(T),
-    /// The disk must be asked: call the reading variant where waiting does no harm.
+    /// The read needs disk I/O. Call the blocking variant on a thread that may wait.
     WouldRead,
 }
 
-/// Which way a range runs.
+/// The direction of a range scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Direction {
     /// From the smallest key up.

@@ -1,10 +1,12 @@
-//! Warming: a store that fits into its hot rows is read into them as soon as reads show that it pays.
+//! Cache warming: if the whole store fits into the hot rows, it is loaded into them once read misses show
+//! that this pays off.
 //!
-//! A read that no row answers costs several times as much as one that a row does, and without this every key would have to be read once in that way:
-//! with ten million keys most reads would for minutes. To read them all in order costs about a tenth of that for each.
+//! A read that misses the rows costs several times as much as a hit. Without warming, every key would have to
+//! miss once, and with ten million keys most reads would miss for minutes. A sequential scan costs about a
+//! tenth of a miss per key.
 //!
-//! Keys may be written meanwhile. So a row is kept only if its key has no entry that the scan does not see, and only under a stamp that was taken
-//! before that was looked up.
+//! Keys may be written during the scan. A row is therefore cached only if its key has no entry that the scan
+//! does not see, and only under a stamp that was taken before that check.
 
 use crate::cache::{RowKey, Rows};
 use crate::checksum::key_hash;
@@ -25,37 +27,39 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed},
 };
 
-/// A read that memtables answer costs about as much more than one that a row does as it costs to warm a key. One that tables answer costs so many
-/// times that.
+/// The cost of a row miss that is served from tables. The unit is the cost of warming one key, which is about
+/// the extra cost of a miss that is served from memtables.
 const TABLES_COST: u64 = 8;
-/// The first time it pays when reads have cost one part in so many of what it will: who reads a store that was just opened or loaded, reads on. Later it pays
-/// when they have cost as much: then it is no more than twice what the best choice would have cost.
+/// The first warm-up starts when misses have cost the price of a full warm-up divided by this number, because
+/// reads of a freshly opened or loaded store tend to continue. Later warm-ups start when misses have cost the
+/// full price, which bounds the total at twice the optimum.
 const FIRST_PART: u64 = 64;
-/// Less is never worth it.
+/// The minimum cost of misses before warming is considered.
 const COST_MIN: u64 = 4096;
-/// What a row takes beside its key and its value, about.
+/// The approximate size of a row, excluding its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 48;
-/// So many tenths of the rows' memory may be filled: what reads keep meanwhile has a place, too.
+/// The share of the rows' memory that warming may fill, in tenths. The rest is left for rows that concurrent
+/// reads cache.
 const FILLED_TENTHS_MAX: u64 = 9;
-/// Keys that are kept at once, so that the waits for the rows' index overlap.
+/// The number of keys that are inserted together, so that their CPU cache misses in the row index overlap.
 const PORTION_KEYS: usize = 256;
-/// Portions of one turn. Compactions wait for it: it takes about a tenth of a second.
+/// The number of portions per step. Compactions wait for a step, which takes about a tenth of a second.
 const TURN_PORTIONS: usize = 1024;
 
-/// When to warm, and how far it has come.
+/// The trigger and the progress of warming.
 pub(crate) struct Warming {
-    /// What reads have cost that no row answered, since the store was warmed.
+    /// The total cost of row misses since the last warm-up.
     cost: AtomicU64,
-    /// From this cost on it is looked whether it pays.
+    /// The cost at which warming is next considered.
     look_at: AtomicU64,
     progress: Mutex<Progress>,
 }
 
 #[derive(Default)]
 struct Progress {
-    /// What is still to be read; the last one first.
+    /// The trees that remain to be read, starting from the end of the list.
     trees: Vec<Arc<TreeState>>,
-    /// The last key of it that was read.
+    /// The last key that was read from the current tree.
     behind: Option<Bytes>,
     has_warmed: bool,
 }
@@ -67,14 +71,14 @@ impl Default for Warming {
 }
 
 impl Warming {
-    /// Looks again when reads have cost so much.
+    /// Schedules the next check for when misses have reached `cost`.
     fn look_at(&self, cost: u64) {
         self.look_at.store(cost.max(COST_MIN), Relaxed);
     }
 }
 
 impl Shared {
-    /// A value was read that no row had: from memtables, or from tables.
+    /// Records a read that missed the hot rows and was served from memtables or tables.
     pub(crate) fn note_cold_read(&self, from_tables: bool) {
         let cost = if from_tables { TABLES_COST } else { 1 };
         let before = self.warming.cost.fetch_add(cost, Relaxed);
@@ -94,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// Reads some more keys into hot rows, if it pays. Answers whether there is more to do now.
+    /// Loads more keys into hot rows if warming pays off. Returns whether there is more to do now.
     pub(crate) fn warm_some(&self) -> bool {
         let Some(rows) = &self.rows else { return false };
         let now = self.parts.clock.monotonic();
@@ -122,7 +126,7 @@ impl Shared {
         !trees.is_empty()
     }
 
-    /// All trees, if it pays to read them now, and they fit.
+    /// Returns all trees if they fit into the rows and warming pays off now, and no trees otherwise.
     fn worth_warming(&self, rows: &Rows, is_first: bool) -> Vec<Arc<TreeState>> {
         let cost = self.warming.cost.load(Relaxed);
         if cost < self.warming.look_at.load(Relaxed) {
@@ -141,7 +145,7 @@ impl Shared {
             self.warming.look_at(due);
             Vec::new()
         } else if bytes > rows.log_bytes() / 10 * FILLED_TENTHS_MAX {
-            // There may be less some time, or more memory.
+            // Check again later, when there may be less data or more memory.
             self.warming.look_at(cost + entries);
             Vec::new()
         } else {
@@ -149,9 +153,11 @@ impl Shared {
         }
     }
 
-    /// Reads a part of a tree, from behind a key on, and says how far it came. Answers whether there may be more.
+    /// Warms a part of a tree, starting after the key in `behind`, and advances `behind`. Returns whether
+    /// there may be more.
     fn warm(&self, rows: &Rows, tree: &TreeState, behind: &mut Option<Bytes>) -> Result<bool> {
-        // Before its sources: a row is valid in the era that these are of. A tree that has none now is gone, or not worth waiting for.
+        // Read the era before the sources, because a row is valid only in the era of its sources. A tree
+        // without an era is dropped or not worth waiting for.
         let Some(era) = tree.era.now() else { return Ok(false) };
         let mut walk = Walk::new(self, (tree, era), rows, behind.clone())?;
         for _ in 0..TURN_PORTIONS {
@@ -166,7 +172,7 @@ impl Shared {
     }
 }
 
-/// About how many entries there are, and what their rows would take.
+/// Estimates the number of entries and the memory that their rows would take.
 fn size(sources: &Sources) -> (u64, u64) {
     let memtables = sources.memtables().map(|memtable| memtable.summary()).map(|s| (s.entries, s.bytes));
     let tables = sources.levels.tables().map(|table| &table.meta.properties);
@@ -174,7 +180,7 @@ fn size(sources: &Sources) -> (u64, u64) {
     memtables.chain(tables).fold((0, 0), |(entries, bytes), more| (entries + more.0, bytes + more.1))
 }
 
-/// A scan of a tree whose answers become rows.
+/// A scan of a tree whose results are cached as rows.
 struct Walk<'s> {
     shared: &'s Shared,
     rows: &'s Rows,
@@ -214,7 +220,7 @@ impl<'s> Walk<'s> {
         Ok(Walk { shared, rows, tree, era, sources, upto, scan })
     }
 
-    /// The next keys with their values.
+    /// Reads the next portion of keys and values.
     fn read(&mut self) -> Result<Vec<(Bytes, Found)>> {
         let (mut portion, mut bytes) = (Vec::with_capacity(PORTION_KEYS), 0);
         while portion.len() < PORTION_KEYS
@@ -227,12 +233,13 @@ impl<'s> Walk<'s> {
         Ok(portion)
     }
 
-    /// Keeps what is still the newest of its key. `false`: the tree has other sources now, and nothing was kept.
+    /// Caches the entries that are still the newest of their keys. Returns `false`, and caches nothing, if
+    /// the tree's sources have changed.
     fn keep(&self, portion: &[(Bytes, Found)]) -> bool {
         let hashes: Vec<u64> = portion.iter().map(|(key, _)| key_hash(key)).collect();
         self.rows.prefetch_index(&hashes);
         let stamps: Vec<_> = hashes.iter().map(|&hash| self.rows.stamp(hash)).collect();
-        // After the stamps: all that was written under earlier ones is to be found here.
+        // Check after taking the stamps, so that every write made under an earlier stamp is in these sources.
         if !Arc::ptr_eq(&self.sources, &self.tree.sources.load()) {
             return false;
         }
@@ -250,7 +257,7 @@ impl<'s> Walk<'s> {
         true
     }
 
-    /// Whether the key has an entry that the scan does not see.
+    /// Returns whether the key has an entry that the scan does not see.
     fn was_written(&self, key: &[u8], hash: u64) -> bool {
         let mut found = false;
         let mut look = |head: &Head, _: &dyn Fn() -> Bytes| {
@@ -258,7 +265,7 @@ impl<'s> Walk<'s> {
             Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
         let mut memtables = self.sources.memtables();
-        // An error would mean that it is unknown.
+        // After an error, assume that the key was written.
         memtables.any(|memtable| memtable.lookup(key, hash, Version::MAX, &mut look).is_err()) || found
     }
 }

@@ -1,5 +1,5 @@
-//! A checkpoint: the store as it is now, as a store of its own in another folder. Its files are links, so it costs little and takes no space
-//! until the originals are compacted away.
+//! Checkpoints: independent copies of a store in another directory. The files are hard links, so a checkpoint
+//! is cheap and takes no space until compaction removes the originals.
 
 use super::Store;
 use crate::error::{Error, Result};
@@ -10,26 +10,29 @@ use crate::types::TreeId;
 use crate::version::Manifest;
 use std::path::{Path, PathBuf};
 
-/// What a checkpoint holds.
+/// A description of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Checkpoint {
-    /// Everything up to this sequence is in it.
+    /// The checkpoint contains all writes up to this sequence.
     pub sequence: Sequence,
-    /// Its tables and blob files, with length and the hash (XXH3, 128 bits) that the manifest keeps.
+    /// The tables and blob files, each with its length and the hash (XXH3, 128 bits) recorded in the
+    /// manifest.
     pub files: Vec<(PathBuf, u64, u128)>,
 }
 
 impl Store {
-    /// Makes a checkpoint in a new folder. It opens as a store that holds what this one holds now.
+    /// Creates a checkpoint in a new directory. It can be opened as a store with the current contents of this
+    /// one.
     ///
     /// # Errors
-    /// `Invalid` if the folder is not empty; `Io` and `DiskFull` of the files written, `Poisoned`, `Closed`.
+    /// `Invalid` if the directory is not empty; `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Checkpoint> {
         self.checkpoint_where(dir.as_ref(), &|_| true)
     }
 
-    /// As [`Store::checkpoint`], of some trees alone: the new store has no others, and none that was dropped meanwhile.
+    /// Like [`Store::checkpoint`], but includes only the given trees, except those that have been dropped in
+    /// the meantime.
     ///
     /// # Errors
     /// As [`Store::checkpoint`].
@@ -42,7 +45,7 @@ impl Store {
         shared.check_open()?;
         let fs = &*shared.parts.fs;
         new_folder(fs, dir)?;
-        // All trees are flushed to the same sequence, and pinned before another flush takes one of them further.
+        // Flush all trees to the same sequence, and pin them before another flush advances any of them.
         let (sequence, mut state, _pins) = shared.flush_all_then(|sequence| {
             let sources =
                 || shared.tree_states().iter().map(|tree| tree.sources.load_full()).collect::<Vec<_>>();
@@ -71,7 +74,7 @@ impl Store {
         }
         let state = state.without_log(sequence);
         drop(Manifest::create(fs, dir, 1, &state.to_changes())?);
-        // Last: without it the folder is not taken for a store.
+        // Write this last: without it, the directory is not recognized as a store.
         write_format(fs, dir, self.format())?;
         Ok(checkpoint)
     }

@@ -1,4 +1,4 @@
-//! The format of a store's folder, which a program must know to open it.
+//! The format version of a store's directory. A program must support it to open the store.
 
 use super::Store;
 use crate::error::{Error, Result};
@@ -6,17 +6,19 @@ use crate::recovery::{FORMAT_NEWEST, write_format};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Store {
-    /// The format of the folder: 1, or 2 once [`Store::raise_format`] was called.
+    /// Returns the format of the directory: 1, or 2 once [`Store::raise_format`] was called.
     pub fn format(&self) -> u32 {
         self.shared.format.load(Acquire)
     }
 
-    /// Gives the folder a newer format, for good: programs that don't know it refuse the folder from then on. To be called before the first entry is written
-    /// that they would take for something else; for format 2 those are [purge markers](crate::PurgeKeys) and what they cover. It is durable when this
-    /// returns, and costs nothing if the folder has the format already. Waits for the disk.
+    /// Permanently upgrades the directory's format, so that releases that do not support it refuse to open
+    /// the store. Call this before writing the first entry that those releases would misinterpret; for format
+    /// 2, these are [purge markers](crate::PurgeKeys) and the keys that they cover.
+    ///
+    /// Blocks until the change is durable. Does nothing if the directory already has the format.
     ///
     /// # Errors
-    /// `Invalid` for a format that this program does not know; `Io`; `Closed`, `Poisoned`. The folder then has the format that it had.
+    /// `Invalid` for an unknown format; `Io`, `Closed`, `Poisoned`. The format is then unchanged.
     pub fn raise_format(&self, format: u32) -> Result<()> {
         let shared = &*self.shared;
         if format <= self.format() {
@@ -27,7 +29,7 @@ impl Store {
             return Err(Error::Invalid(format!("there is no format {format}: the newest is {newest}")));
         }
         shared.check_open()?;
-        // A closed store's folder may be open elsewhere.
+        // Once the store is closed, another process may have opened its directory.
         let lock = shared.lock.lock();
         if lock.is_none() {
             return Err(Error::Closed);

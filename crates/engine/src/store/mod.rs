@@ -1,4 +1,4 @@
-//! A store: many trees behind one log, one cache and one memory budget.
+//! The store: many trees that share one log, one cache and one memory budget.
 
 mod checkpoint;
 mod format;
@@ -32,24 +32,24 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire};
 
 /// An open store. Cheap to clone; closed by [`Store::close`], or when the last clone is dropped.
 ///
-/// The folder stays locked until the trees' handles are gone too.
+/// The directory stays locked until all tree handles are dropped too.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     closer: Arc<Closer>,
 }
 
-/// Closes the store with its last handle.
+/// Closes the store when its last handle is dropped.
 struct Closer {
     shared: Arc<Shared>,
     workers: Mutex<Option<Workers>>,
 }
 
 impl Store {
-    /// Opens the store in a folder, or creates it.
+    /// Opens the store in a directory, or creates it.
     ///
     /// # Errors
-    /// `Locked` if another process has it, `UnknownFormat`, `Damaged` and `Io` of what lies there.
+    /// `Locked` if another process has it open; `UnknownFormat`, `Damaged` and `Io` from reading its files.
     pub fn open(path: impl AsRef<Path>, settings: Settings, parts: Parts) -> Result<Store> {
         let shared = Arc::new(recovery::open(path.as_ref(), settings, parts)?);
         let workers = shared.settings.background_threads.then(|| Workers::start(&shared)).transpose()?;
@@ -57,7 +57,8 @@ impl Store {
         Ok(Store { shared, closer: Arc::new(closer) })
     }
 
-    /// Says how much of [`Settings::memory_bytes`] the caller uses for something else now: caches give way for it, as far as they can.
+    /// Sets how much of [`Settings::memory_bytes`] the caller currently uses for other purposes. The caches
+    /// shrink by that amount, as far as they can.
     pub fn lend_memory(&self, bytes: u64) {
         let shared = &*self.shared;
         let Some(rows) = &shared.rows else {
@@ -65,7 +66,8 @@ impl Store {
             return;
         };
         let left_bytes = shared.files.cache.lend(bytes, rows.bytes());
-        // A writer that holds the lock may wait for the disk. The caller does not: it comes again soon.
+        // A writer that holds the lock may be waiting for the disk. Do not block: the caller will call again
+        // soon.
         if let Some(parts) = rows.parts_for(left_bytes)
             && let Some(_writer) = shared.writer.try_lock()
         {
@@ -73,45 +75,46 @@ impl Store {
         }
     }
 
-    /// Brings what lookups of these keys will need from memory into the processor's caches, for all of them at once: each would wait for it
-    /// by itself otherwise. Worth it from about four keys on. The keys are given by their [`key_hash`](crate::key_hash).
+    /// Prefetches the memory that lookups of these keys will need, so that their CPU cache misses overlap.
+    /// This pays off from about four keys. The keys are given by their [`key_hash`](crate::key_hash).
     pub fn load_early(&self, hashes: &[u64]) {
         if let Some(rows) = &self.shared.rows {
             rows.load_early(hashes);
         }
     }
 
-    /// As [`Store::load_early`] for keys that are about to be [read and written](Tree::get_to_write), each with its tree.
+    /// Like [`Store::load_early`], for keys that are about to be [read and written](Tree::get_to_write). Each
+    /// hash is given with its tree.
     pub fn load_early_to_write<'t>(&self, keys: impl Iterator<Item = (&'t Tree, u64)>) {
         let keys: Vec<_> = keys.map(|(tree, hash)| (tree.state().active(), hash)).collect();
         let in_memory = || keys.iter().filter_map(|(memtable, hash)| Some((memtable.as_ref()?, *hash)));
-        // One step of all lookups after the other: only so do their waits overlap.
+        // Run each step for all keys before the next step, so that the cache misses overlap.
         in_memory().for_each(|(memtable, hash)| memtable.prefetch(hash));
         let mut hashes: Vec<_> = keys.iter().map(|(_, hash)| *hash).collect();
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&hashes));
         let mut memtables = keys.iter().map(|(memtable, _)| memtable.as_ref());
-        // Rows answer only what the memtables don't have.
+        // Rows are consulted only for keys that are not in the memtables.
         hashes.retain(|hash| !memtables.next().flatten().is_some_and(|active| active.prefetch_entry(*hash)));
         self.load_early(&hashes);
         in_memory().for_each(|(memtable, hash)| memtable.prefetch_content(hash));
     }
 
-    /// The folder.
+    /// Returns the store's directory.
     pub fn path(&self) -> &Path {
         &self.shared.path
     }
 
-    /// The settings that it was opened with.
+    /// Returns the settings that the store was opened with.
     pub fn settings(&self) -> &Settings {
         &self.shared.settings
     }
 
-    /// The last sequence that readers see.
+    /// Returns the last sequence that readers see.
     pub fn visible(&self) -> Sequence {
         self.shared.visible()
     }
 
-    /// The last sequence that is as safe as this class asks for, with all before it.
+    /// Returns the highest sequence up to which all writes have the given durability.
     pub fn acknowledged(&self, durability: Durability) -> Sequence {
         match durability {
             Durability::Buffered => self.shared.visible(),
@@ -120,50 +123,53 @@ impl Store {
         }
     }
 
-    /// The last sequence that survives power loss, with all before it.
+    /// Returns the highest sequence up to which all writes survive a power failure.
     pub fn synced(&self) -> Sequence {
         self.shared.log.synced()
     }
 
-    /// A commit of everything up to a sequence: what a reply waits for that rests on what was read.
+    /// Returns a commit for all writes up to `sequence`. A reply that depends on data that was read waits for
+    /// this.
     pub fn commit_at(&self, sequence: Sequence, durability: Durability) -> Commit {
         self.shared.log.commit(sequence, durability)
     }
 
-    /// Writes and syncs a group of commits that waits, on this thread. Answers whether there was one.
+    /// Writes and syncs a pending commit group on this thread. Returns whether there was one.
     pub fn lead(&self) -> bool {
         self.shared.log.lead()
     }
 
-    /// A moment of the whole store to read from.
+    /// Takes a snapshot of the whole store.
     pub fn snapshot(&self) -> Snapshot {
         self.shared.snapshots.take(|| self.shared.visible(), self.shared.parts.clock.monotonic())
     }
 
-    /// Brings everything that was written so far from memory into tables, and the floors to disk.
+    /// Flushes all earlier writes to tables and persists the floors.
     ///
     /// # Errors
-    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Closed`.
+    /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
     pub fn flush(&self) -> Result<()> {
         self.shared.check_open()?;
         self.shared.flush_all()?;
         self.shared.persist_floors()
     }
 
-    /// As [`Store::flush`], only for these trees: what was deleted in them gives its space back sooner.
+    /// Like [`Store::flush`], but only for these trees, so that the space of their deleted data is freed
+    /// sooner.
     ///
     /// # Errors
-    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Closed`.
+    /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
     pub fn flush_trees(&self, trees: &[&Tree]) -> Result<()> {
         self.shared.check_open()?;
         let trees: Vec<_> = trees.iter().map(|tree| Arc::clone(tree.state())).collect();
         self.shared.flush_trees(&trees)
     }
 
-    /// Compacts until every tree is in order: no level too large, and little that can be dropped. Flush first to have everything in it.
+    /// Compacts until no level of any tree is too large and little garbage remains. Flush first to include
+    /// the memtables.
     ///
     /// # Errors
-    /// `Io`, `DiskFull` and `Damaged` of the files, `Poisoned`, `Closed`.
+    /// `Io`, `DiskFull` and `Damaged` from the files; `Poisoned`, `Closed`.
     pub fn compact(&self) -> Result<()> {
         self.shared.check_open()?;
         while self.shared.settle_some()? {
@@ -174,11 +180,12 @@ impl Store {
         Ok(())
     }
 
-    /// One turn of background work, for stores without threads of their own: syncs the log and, if there is a reason to, flushes, compacts or reads
-    /// ahead into the cache once, unless [`Settings::background_bytes_per_second`] says that it is too early. Answers whether there may be more to do.
+    /// Runs one step of background work, for stores without background threads. Syncs the log and, if needed,
+    /// runs one flush, compaction or warming step, subject to [`Settings::background_bytes_per_second`].
+    /// Returns whether there may be more to do.
     ///
     /// # Errors
-    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Closed`.
+    /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
     pub fn run_background(&self) -> Result<bool> {
         self.shared.check_open()?;
         background::look_at_space(&self.shared);
@@ -192,10 +199,11 @@ impl Store {
         Ok(more || self.shared.warm_some())
     }
 
-    /// Closes the store: writes refuse from here on, everything written becomes durable, and the folder says that it was closed in order.
+    /// Closes the store: rejects further writes, makes all earlier writes durable, and records the clean
+    /// shutdown.
     ///
     /// # Errors
-    /// `Poisoned`, `Io` of the log's last write.
+    /// `Poisoned`; `Io` from the last write to the log.
     pub fn close(&self) -> Result<()> {
         self.closer.close()
     }
@@ -222,8 +230,8 @@ impl Closer {
                 write_mark(&*shared.parts.fs, &shared.path, shared.log.synced(), &state)
             }
         {
-            // Nothing is lost: only damage to the end of the log could not be distinguished from a
-            // crash.
+            // No data is lost. Without the marker, damage to the end of the log just cannot be distinguished
+            // from a crash.
             tracing::warn!(path = %shared.path.display(), %error, "the mark of a clean shutdown could not be left");
         }
         shared.files.graveyard.sweep(&*shared.parts.fs);

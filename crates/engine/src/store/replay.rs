@@ -1,4 +1,4 @@
-//! From the log back into memory, when a store is opened.
+//! Replays the log into memtables when a store is opened.
 
 use super::Shared;
 use super::write::insert_operation;
@@ -12,9 +12,11 @@ use crate::wal::{Recovered, Stored};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 impl Shared {
-    /// Puts the log's records into the memtables, but for what is in tables already. A log may hold more than the write buffers do now: it was
-    /// written under larger settings. Then memtables are flushed on the way. `fresh`: there is no manifest, and so there must be no record. Answers how
-    /// many operations came back, too.
+    /// Inserts the log's records into the memtables, skipping those that are already in tables. Also returns
+    /// the number of replayed operations.
+    ///
+    /// A log that was written with larger settings may exceed the write buffers; memtables are then flushed
+    /// during the replay. `fresh` means that there is no manifest, so the log must have no records.
     pub(crate) fn replay(&self, stored: &Stored, fresh: bool) -> Result<(Recovered, u64)> {
         let log_dir = self.settings.log_dir(&self.path);
         self.replaying.store(true, Release);
@@ -30,7 +32,7 @@ impl Shared {
             self.published.store(last, Release);
             if self.stall.used() >= flush_from {
                 self.flush_replayed()?;
-                // After a failure, which only a full device explains, not again for every record.
+                // If the flush failed because the disk is full, do not retry it for every record.
                 flush_from = self.stall.used() + self.settings.write_budget_bytes() / 4;
             }
             Ok(())
@@ -40,7 +42,8 @@ impl Shared {
         Ok((recovered, operations))
     }
 
-    /// Answers the record's last sequence, the memory taken and the operations that were not in tables; what was expected in the record otherwise.
+    /// Returns the record's last sequence, the memory used, and the number of operations that were not in
+    /// tables yet. For a malformed record, the error describes what was expected.
     fn replay_record(&self, first: Sequence, record: &[u8]) -> Result<(Sequence, u64, u64), &'static str> {
         let trees = self.trees.read();
         let (mut last, mut added, mut count) = (first, 0, 0);
@@ -50,7 +53,7 @@ impl Shared {
             if is_mutated(Mutation::HalfBatchReplayed) && sequence > first {
                 continue;
             }
-            // A tree that is not there was dropped later.
+            // A missing tree was dropped after this record was written.
             let Some(state) = trees.by_id.get(&operation.tree) else { continue };
             if sequence > state.flushed.load(Acquire) {
                 let hash = if operation.space == Space::Data { key_hash(operation.key) } else { 0 };
@@ -62,8 +65,8 @@ impl Shared {
         Ok((last, added, count))
     }
 
-    /// Flushes the largest memtables if all together take too much. Of a full device it is no failure: what does not fit in memory as it
-    /// should is kept there all the same, so that the store opens and space can be made.
+    /// Flushes the largest memtables if they use too much memory in total. A full disk is not an error: the
+    /// data stays in memory, over budget, so that the store can open and space can be freed.
     fn flush_replayed(&self) -> Result<()> {
         let mut excess = self.stall.excess();
         if excess == 0 {
@@ -88,7 +91,7 @@ impl Shared {
         }
     }
 
-    /// Whether the log may hold records that are not in memory yet.
+    /// Returns whether the log may hold records that are not in memory yet.
     pub(crate) fn is_replaying(&self) -> bool {
         self.replaying.load(Relaxed) && !is_mutated(Mutation::ReplayForgets)
     }

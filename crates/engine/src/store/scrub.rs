@@ -1,4 +1,4 @@
-//! Finds damaged files before a reader does, and says which trees have any.
+//! Scrubbing: finds damaged files before a reader does, and reports the affected trees.
 
 use super::{Shared, Store};
 use crate::error::{Error, Result};
@@ -17,10 +17,11 @@ struct Described {
 }
 
 impl Store {
-    /// Reads all tables and blob files and compares them with the checksums that they were written
-    /// with. What it finds is reported by [`Store::damage`] and [`Tree::damage`](crate::Tree::damage).
+    /// Reads all tables and blob files and verifies their checksums. Findings are reported by
+    /// [`Store::damage`] and [`Tree::damage`](crate::Tree::damage).
     ///
-    /// `pace` is called with the number of bytes after each read of at most 1 MiB. It may wait, or end the scrub.
+    /// `pace` is called with the number of bytes after each read of at most 1 MiB. It may wait, or end the
+    /// scrub.
     pub fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) {
         let shared = &self.shared;
         let trees: Vec<_> = shared.tree_states().iter().map(Arc::downgrade).collect();
@@ -45,7 +46,8 @@ impl Store {
         }
     }
 
-    /// The trees in whose files a read, a compaction or a scrub has found damage since the store was opened, by name.
+    /// Returns the name and error of each tree in whose files a read, compaction or scrub has found damage
+    /// since the store was opened.
     pub fn damage(&self) -> Vec<(Arc<str>, Error)> {
         let shared = &self.shared;
         if shared.files.cache.damaged.is_empty() {

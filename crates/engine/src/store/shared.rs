@@ -1,4 +1,4 @@
-//! What all handles, trees and workers of a store share.
+//! The state shared by all handles, trees and background threads of a store.
 
 use crate::ballast::Ballast;
 use crate::cache::Rows;
@@ -34,31 +34,31 @@ pub(crate) struct Shared {
     pub(crate) files: Arc<Files>,
     pub(crate) log: Arc<Log>,
     pub(crate) versions: VersionSet,
-    /// Held while a sequence is given out: log record, memtables and publication happen in the same
-    /// order.
+    /// The writer lock. It is held while sequences are assigned, so that batches are logged, inserted and
+    /// published in the same order.
     pub(crate) writer: Mutex<()>,
     /// Everything up to this sequence is in the memtables of all trees.
     pub(crate) published: AtomicU64,
     pub(crate) trees: RwLock<Trees>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) stall: Stall,
-    /// What flushes and compactions may read and write.
+    /// Limits the I/O of flushes and compactions.
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) signals: Signals,
     pub(crate) counters: Counters,
-    /// Answers for keys that were read.
+    /// The row cache.
     pub(crate) rows: Option<Rows>,
     pub(crate) warming: Warming,
-    /// Held by a flush: there is one at a time.
+    /// Ensures that only one flush runs at a time.
     pub(crate) flushing: Mutex<()>,
     pub(crate) closed: AtomicBool,
-    /// The log holds records that are not in memory yet.
+    /// Whether the log holds records that are not in memory yet.
     pub(super) replaying: AtomicBool,
     pub(crate) compactions: Compactions,
     pub(crate) resting: Resting,
     pub(crate) ballast: Ballast,
     floors_dirty: AtomicBool,
-    /// The format that the folder has.
+    /// The format version of the directory.
     pub(crate) format: AtomicU32,
     /// Keeps other processes out, until the store is closed.
     pub(crate) lock: Mutex<Option<Box<dyn Send + Sync>>>,
@@ -130,7 +130,8 @@ impl Shared {
         }
     }
 
-    /// The last sequence that readers see. After poison: the last one that was acknowledged, as it is unknown what becomes of the others.
+    /// Returns the last sequence that readers see. In a poisoned store this is the last acknowledged
+    /// sequence, because later writes may or may not survive.
     pub(crate) fn visible(&self) -> Sequence {
         let published = self.published.load(Acquire);
         if self.log.is_poisoned() && !is_mutated(Mutation::ServesAfterPoison) {
@@ -151,12 +152,12 @@ impl Shared {
         }
     }
 
-    /// Makes an edit of the file set durable, with floors that rose meanwhile, then shows it by `install`.
+    /// Makes a manifest edit durable, together with any raised floors, then calls `install` to publish it.
     ///
     /// # Errors
-    /// Nothing was published. `Io` of the manifest: unknown whether the edit counts, so its files
-    /// must stay, and the store is poisoned. A failure that comes after the edit counts is none of
-    /// this edit: it poisons the store, and the next write gets it.
+    /// On error, nothing was published. After an `Io` error from the manifest it is unknown whether the edit
+    /// is durable, so its files must be kept, and the store is poisoned. A failure after the edit is durable
+    /// is not returned here: it poisons the store, and the next write reports it.
     pub(crate) fn edit<T>(&self, changes: Vec<Change>, install: impl FnOnce() -> T) -> Result<T> {
         self.edit_with(changes, |_| Vec::new(), install)
     }
@@ -175,10 +176,10 @@ impl Shared {
                 Change::TreeCreated { .. } | Change::TreeDropped { .. } | Change::TreeNamed { .. }
             )
         };
-        // Floors alone are no reason: they rise all the time.
+        // Raised floors do not cause a rewrite of the catalog by themselves, because they rise constantly.
         let catalog_changes = changes.iter().any(renamed) || (!trees.is_empty() && !changes.is_empty());
         let changes = |state: &StoreState| {
-            // First: one of the changes may drop a tree whose floor rose.
+            // Floors go first, because one of the changes may drop a tree whose floor was raised.
             let mut all = risen_floors(state, &trees);
             all.extend(changes);
             all.extend(further(state));
@@ -197,7 +198,7 @@ impl Shared {
             let dir = self.settings.log_dir(&self.path);
             let written = self.versions.read(|state| write_catalog(&*self.parts.fs, &dir, state));
             if let Err(error) = written {
-                // A log that is kept for ever is worth nothing without the names of its trees.
+                // A fully retained log is useless without the names of its trees.
                 tracing::error!(event = "tree_names_not_durable", folder = %dir.display(), %error, "the names of the trees beside the log could not be made durable; the store takes no more writes until it is opened again");
                 self.log.poison(&error.to_string());
             }
@@ -205,7 +206,7 @@ impl Shared {
         applied
     }
 
-    /// How a table of a level is written.
+    /// Returns the options for writing a table of the given level.
     pub(crate) fn table_options(&self, level: u8) -> TableOptions {
         TableOptions {
             level,
@@ -217,17 +218,17 @@ impl Shared {
         }
     }
 
-    /// A floor rose: the next edit takes it along.
+    /// Records that a floor was raised, so that the next manifest edit includes it.
     pub(crate) fn floors_rose(&self) {
         self.floors_dirty.store(true, Release);
     }
 
-    /// Makes floors durable that are not yet.
+    /// Makes any raised floors durable.
     pub(crate) fn persist_floors(&self) -> Result<()> {
         if self.floors_dirty.load(Relaxed) { self.edit(Vec::new(), || ()) } else { Ok(()) }
     }
 
-    /// All trees.
+    /// Returns all trees.
     pub(crate) fn tree_states(&self) -> Vec<Arc<TreeState>> {
         self.trees.read().by_id.values().cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! The trees of a store: created, found, dropped, renamed. Each of these is one durable edit of the file set.
+//! Creating, finding, dropping and renaming trees. Each change is one durable manifest edit.
 
 use super::{Shared, Store};
 use crate::error::{Error, Result};
@@ -10,22 +10,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Release;
 
-/// Longest name of a tree, in bytes.
+/// The maximum length of a tree name, in bytes.
 const TREE_NAME_BYTES_MAX: usize = 255;
-/// Most trees of a store.
+/// The maximum number of trees in a store.
 const TREES_MAX: usize = 65_536;
 
 impl Store {
-    /// The tree of this name; created, durably, if there is none (then with these settings).
+    /// Returns the tree with this name. If there is none, durably creates it with `settings`.
     ///
     /// # Errors
-    /// `TooLarge` for a name over 255 bytes, `Invalid` at 65 536 trees; `Poisoned` and `Io` when it can't be made durable.
+    /// `TooLarge` for a name over 255 bytes, `Invalid` at 65 536 trees; `Poisoned` and `Io` if the change
+    /// cannot be made durable.
     pub fn tree(&self, name: &str, settings: TreeSettings) -> Result<Tree> {
         let mut trees = self.trees(&[name], settings)?;
         trees.pop().ok_or_else(|| Error::Invalid(format!("the tree {name} was dropped as it was made")))
     }
 
-    /// The trees of these names, in order; those that do not exist yet are created by one durable edit: all or none.
+    /// Returns the trees with these names, in order. Missing trees are created atomically, by one durable
+    /// edit.
     ///
     /// # Errors
     /// As [`Store::tree`].
@@ -41,11 +43,12 @@ impl Store {
         if !missing.is_empty() {
             self.create_trees(&missing, settings)?;
         }
-        // Under the writer's lock no other thread drops what was just made.
+        // The writer lock keeps other threads from dropping the new trees.
         Ok(found().unwrap_or_default())
     }
 
-    /// Creates trees that do not exist. The caller holds the writer's lock, without which no tree is created.
+    /// Creates trees that do not exist yet. The caller must hold the writer lock, which serializes tree
+    /// creation.
     fn create_trees(&self, names: &BTreeSet<&str>, settings: TreeSettings) -> Result<()> {
         let shared = &self.shared;
         if shared.trees.read().by_name.len() + names.len() > TREES_MAX {
@@ -59,7 +62,7 @@ impl Store {
                 return Err(Error::TooLarge { what: "tree name", size, limit, setting: "a fixed limit" });
             }
             let name = (*name).to_owned();
-            // What the log held of earlier trees has nothing to do with this one.
+            // Log records of earlier trees do not apply to this one.
             let record = TreeRecord { name: name.clone(), newest_only, ..TreeRecord::default() };
             states.push(Arc::new(TreeState::new(tree, &record, &shared.files)?));
             changes.push(Change::TreeCreated { tree, name, newest_only });
@@ -70,32 +73,34 @@ impl Store {
         })
     }
 
-    /// The tree of this name, if there is one.
+    /// Returns the tree with this name, if there is one.
     pub fn find_tree(&self, name: &str) -> Option<Tree> {
         self.shared.trees.read().by_name.get(name).map(|state| self.handle(state))
     }
 
-    /// The names of all trees, sorted.
+    /// Returns the names of all trees, sorted.
     pub fn tree_names(&self) -> Vec<Arc<str>> {
         self.shared.trees.read().by_name.keys().cloned().collect()
     }
 
-    /// Drops a tree with all it holds. Handles to it find nothing any more, ranges that are open end as they began.
+    /// Drops a tree and all its data. Existing handles then see an empty tree, while open ranges continue on
+    /// the old state. Returns `false` if there is no such tree.
     ///
     /// # Errors
-    /// `Poisoned` and `Io` when it can't be made durable. No tree of this name is no error: `false`.
+    /// `Poisoned` and `Io` if the change cannot be made durable.
     pub fn drop_tree(&self, name: &str) -> Result<bool> {
         Ok(self.drop_trees(&[name])? > 0)
     }
 
-    /// Drops the trees of these names by one durable edit: all or none. Names without a tree are passed over; answers how many were dropped.
+    /// Drops the trees with these names atomically, by one durable edit. Unknown names are ignored. Returns
+    /// the number of dropped trees.
     ///
     /// # Errors
     /// As [`Store::drop_tree`].
     pub fn drop_trees(&self, names: &[&str]) -> Result<usize> {
         let shared = &self.shared;
         shared.check_open()?;
-        // A flush of the tree must not come back with a table of it.
+        // Keep a concurrent flush from adding a table to a dropped tree.
         let _flushing = shared.flushing.lock();
         let _writer = shared.writer.lock();
         let states: BTreeMap<&str, Arc<TreeState>> = {
@@ -110,10 +115,10 @@ impl Store {
         Ok(states.len())
     }
 
-    /// Gives each of two trees the other's name, at once.
+    /// Atomically swaps the names of two trees.
     ///
     /// # Errors
-    /// `Invalid` if one does not exist; `Poisoned` and `Io` when it can't be made durable.
+    /// `Invalid` if either does not exist; `Poisoned` and `Io` if the change cannot be made durable.
     pub fn swap_trees(&self, one: &str, other: &str) -> Result<()> {
         let shared = &self.shared;
         shared.check_open()?;

@@ -1,4 +1,5 @@
-//! Verification: every byte of every file is read and compared with its checksums, and what is in the tables with what may be there.
+//! Verification: checks every file against its checksums, and checks the entries of the tables for
+//! consistency.
 
 use super::{Shared, Store};
 use crate::error::{Error, Result};
@@ -8,32 +9,32 @@ use crate::types::{Kind, Space, Version};
 use bytes::Bytes;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Findings that are listed; more are counted only.
+/// The maximum number of findings that are listed. Further ones are only counted.
 const LISTED_MAX: usize = 100;
 
-/// What [`Store::verify`] found.
+/// The result of [`Store::verify`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Verified {
     /// Files read.
     pub files: u64,
-    /// Their bytes.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
     /// Entries seen.
     pub entries: u64,
-    /// What is damaged, the first hundred.
+    /// The first 100 errors that indicate damage.
     pub damages: Vec<Error>,
-    /// How many damages there are.
+    /// The total number of such errors.
     pub damage_count: u64,
-    /// Versions that were given to two different values of a key, the first hundred: an error of
-    /// the caller, reported but not repaired.
+    /// The first 100 versions that were used for two different values of a key. This is an error of the
+    /// caller, which is reported but not repaired.
     pub reused_versions: Vec<(Bytes, Version)>,
-    /// How many of them there are.
+    /// The total number of reused versions.
     pub reused_count: u64,
 }
 
 impl Verified {
-    /// Whether nothing was found.
+    /// Returns whether no problems were found.
     pub fn is_clean(&self) -> bool {
         self.damage_count == 0 && self.reused_count == 0
     }
@@ -47,10 +48,11 @@ impl Verified {
 }
 
 impl Store {
-    /// Reads everything and compares it with its checksums. Writes and reads continue meanwhile; what is written meanwhile is not looked at.
+    /// Reads all files and verifies their checksums. Reads and writes continue in the meantime; concurrent
+    /// writes are not verified.
     ///
     /// # Errors
-    /// `Closed`. Damage is no error of the call: it is in the answer.
+    /// `Closed`. Damage is reported in the result, not as an error.
     pub fn verify(&self) -> Result<Verified> {
         let mut verified = Verified::default();
         for tree in self.shared.tree_states() {
@@ -86,7 +88,7 @@ impl Shared {
                 verified.damaged(error);
             }
         }
-        // What can't be read was reported; the rest can't be read in order any more.
+        // Damaged tables have been reported, and the entries cannot be merged without them.
         if whole {
             let merged = pin
                 .cursors(Space::Data, &Bounds::all(), false)
@@ -98,7 +100,7 @@ impl Shared {
     }
 }
 
-/// Looks for keys whose version was given to two values, with no retract between.
+/// Finds versions that were used for two values of a key without a retract in between.
 fn verify_entries(mut merge: Merge, verified: &mut Verified) -> Result<()> {
     let mut newer: Option<(Bytes, Version, Kind, Bytes)> = None;
     while let Some(head) = merge.head().copied() {

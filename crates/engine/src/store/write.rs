@@ -1,4 +1,5 @@
-//! The way of a write: checks, sequence and log, memtables, publication; all under the writer's lock, so that they happen in one order.
+//! The write path: checks, sequence assignment and logging, memtable insertion, and publication. These run
+//! under the writer lock, so that all steps see batches in the same order.
 
 use super::{Shared, Store};
 use crate::batch::{Batch, BatchTree};
@@ -18,26 +19,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::task::{Context, Poll};
 
-/// Bytes of a batch whose writer can't turn back: what the formats hold.
+/// The maximum size of a batch that is already admitted, which is the limit of the file formats.
 const ADMITTED_BYTES_MAX: u64 = u32::MAX as u64 - (1 << 20);
 
-/// Of so many keys of a batch the places are loaded ahead: more would displace each other.
+/// The maximum number of keys of a batch to prefetch. More would evict each other from the CPU cache.
 const PREFETCHED_KEYS_MAX: usize = 4096;
 
-/// Whether a batch may still be asked to come again.
+/// Whether a batch may still be rejected as `Busy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Admission {
     Asked,
     Granted,
-    /// By the reserve of a full device.
+    /// Admitted, and allowed to use the reserve of a full disk.
     Reserved,
 }
 
-/// The wait for space in the write buffers: see [`Store::room`].
+/// A future that waits for space in the write buffers. See [`Store::room`].
 #[must_use = "nothing waits before it is awaited"]
 pub struct Room {
     shared: Arc<Shared>,
-    /// Easings of the store's memory before this one was asked for.
+    /// The value of `Stall::easings` when this future was created.
     seen: u64,
 }
 
@@ -61,27 +62,29 @@ impl std::fmt::Debug for Room {
 }
 
 impl Store {
-    /// Writes a batch: all of it or nothing. Readers see it when this returns; the commit resolves
-    /// when it is as durable as asked for. Never waits. A full device takes what deletes and adds
-    /// hardly anything: the reserve is there for it.
+    /// Writes a batch atomically, without blocking. Readers see it when this returns, and the commit resolves
+    /// when it has the requested durability. A batch that deletes data and adds very little is accepted even
+    /// on a full disk, using the reserve.
     ///
     /// # Errors
-    /// `Busy` when the write buffers are full, `DiskFull`, `Poisoned`, `BelowFloor` for a version at or below a tree's floor, `TooLarge`,
-    /// `Invalid` for a dropped tree, `Closed`. In all of them nothing was written, and the batch can be written again.
+    /// `Busy` when the write buffers are full, `DiskFull`, `Poisoned`, `BelowFloor` for a version at or below
+    /// a tree's floor, `TooLarge`, `Invalid` for a dropped tree, `Closed`. In all cases nothing was written,
+    /// and the batch can be retried.
     pub fn write(&self, batch: impl Borrow<Batch>, durability: Durability) -> Result<Commit> {
         self.write_as(batch.borrow(), durability, Admission::Asked)
     }
 
-    /// Whether the store would take a write now: for callers that must know before they commit
-    /// themselves to one, and then use [`Store::write_admitted`]. Takes nothing: several writers
-    /// may get the same answer at the same time.
+    /// Checks whether the store would accept a write now. This is for callers that must know before they
+    /// commit to a write, and then use [`Store::write_admitted`]. It reserves nothing, so several writers may
+    /// pass the check at the same time.
     ///
-    /// It is a little stricter than [`Store::write`]: it refuses when half of the log's buffer
-    /// waits to be written, so that admitted batches fit into the other half. A caller that waits
-    /// for a commit writes it, or [`Store::lead`].
+    /// It is slightly stricter than [`Store::write`]: it fails when half of the log buffer is waiting to be
+    /// written, so that admitted batches fit into the other half. The buffer is written by a caller that
+    /// waits for a commit, or by [`Store::lead`].
     ///
     /// # Errors
-    /// What [`Store::write`] would answer for the store's state: `Busy` with the time after which to ask again, `DiskFull`, `Poisoned`, `Closed`.
+    /// The errors of [`Store::write`] that depend on the store's state: `Busy` with the retry delay,
+    /// `DiskFull`, `Poisoned`, `Closed`.
     pub fn admission(&self) -> Result<()> {
         let shared = &*self.shared;
         shared.check_open()?;
@@ -89,13 +92,14 @@ impl Store {
         shared.log.admission()
     }
 
-    /// As [`Store::write`], but never `Busy`: for a batch whose writer asked [`Store::admission`]
-    /// before it committed itself to writing it (a replication log's entry that other replicas may
-    /// have by now). The settings of this store don't bound its size or that of its values either:
-    /// other replicas may have taken it that have more memory.
+    /// Like [`Store::write`], but never returns `Busy`. This is for a caller that checked
+    /// [`Store::admission`] before it committed to the write, such as a replication log entry that other
+    /// replicas may already have. This store's limits on batch and value size do not apply either, because
+    /// replicas with more memory may have accepted the batch.
     ///
-    /// The write buffers may be overshot by what is written so after they are full: the caller bounds it by asking for admission again and again.
-    /// Other writes wait the longer for it. Waits for the device only if the log's buffer, of half the write buffers, is full.
+    /// Such writes can overfill the write buffers, and delay other writes correspondingly. The caller bounds
+    /// the excess by checking admission regularly. Blocks on the disk only if the log buffer, which is half
+    /// the size of the write buffers, is full.
     ///
     /// # Errors
     /// As [`Store::write`], without `Busy`.
@@ -103,7 +107,8 @@ impl Store {
         self.write_as(batch.borrow(), durability, Admission::Granted)
     }
 
-    /// As [`Store::write_admitted`], and also on a full device, as long as the log has space: for the little that a caller must write to continue at all.
+    /// Like [`Store::write_admitted`], but also succeeds on a full disk as long as the log has space. This is
+    /// for the small writes that a caller needs to make any progress.
     ///
     /// # Errors
     /// As [`Store::write_admitted`]; `DiskFull` only when the reserve is used up.
@@ -111,21 +116,22 @@ impl Store {
         self.write_as(batch.borrow(), durability, Admission::Reserved)
     }
 
-    /// Why writes are refused that add something, if less than the reserve is free on the device. They are taken again by themselves once there is space.
+    /// Returns the error for writes that add data, if the free disk space is below the reserve. Such writes
+    /// resume automatically once there is space.
     pub fn out_of_space(&self) -> Option<Error> {
         self.shared.stall.out_of_space(&self.shared.path).or_else(|| self.shared.log.out_of_space())
     }
 
-    /// Resolves when memory was freed or compaction caught up, at once if [`Store::admission`] is
-    /// not `Busy`. A caller that was asked to come again after a time waits for whichever is first,
-    /// this or the time, and asks again: the slowing of writes ends by the clock, too.
+    /// Returns a future that resolves when memory is freed or compaction catches up, or immediately if
+    /// [`Store::admission`] is not `Busy`. After `Busy`, a caller should retry when this resolves or the
+    /// retry delay has passed, whichever is first, because throttling also ends with time.
     pub fn room(&self) -> Room {
         Room { seen: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
     }
 
-    /// Informs the store how long a writer that was asked to come again has been held back by now:
-    /// the longest is in [`StoreStats::longest_pause`](crate::StoreStats::longest_pause).
-    /// [`Store::write_waiting`] does so by itself.
+    /// Reports how long a writer that got `Busy` has been delayed so far. The maximum appears in
+    /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause). [`Store::write_waiting`] reports its
+    /// own delays.
     pub fn held_back(&self, time: std::time::Duration) {
         self.shared.stall.paused(time);
     }
@@ -148,7 +154,7 @@ impl Store {
         shared.check_open()?;
         let bytes = batch.record.len() as u64;
         let (stall, parts, path) = (&shared.stall, &shared.parts, &*shared.path);
-        // Before anything is taken: what is refused here costs the others no time.
+        // Check before admission, so that a rejected batch does not delay other writers.
         batch.trees.iter().try_for_each(|tree| check_tree(tree, batch.takes_over))?;
         let frees = batch.frees();
         if frees && stall.is_out_of_space() {
@@ -184,7 +190,7 @@ impl Store {
         shared.insert(batch, first)?;
         let last = first + batch.operations - 1;
         shared.published.store(last, Release);
-        // After publication: lookups from now on find the new entries, and their answers are kept.
+        // Allow caching again only after publication, when lookups find the new entries.
         rows.into_iter().for_each(Writing::published);
         drop(voiding);
         drop(writer);
@@ -194,8 +200,8 @@ impl Store {
         Ok(self.commit_at(last, durability))
     }
 
-    /// As [`Store::write`], but waits on this thread while the store is busy instead of refusing. The longest wait is in
-    /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause).
+    /// Like [`Store::write`], but blocks while the store is busy instead of failing. The longest wait appears
+    /// in [`StoreStats::longest_pause`](crate::StoreStats::longest_pause).
     ///
     /// # Errors
     /// As [`Store::write`], without `Busy`.
@@ -205,7 +211,7 @@ impl Store {
             match self.write(batch, durability) {
                 Err(Error::Busy { retry_after }) => {
                     begun.get_or_insert_with(|| self.shared.parts.clock.monotonic());
-                    // The log's buffer may be full because no caller waits for what is in it.
+                    // The log buffer may be full because no caller is waiting for its contents to be written.
                     if !self.lead() {
                         self.shared.stall.wait(retry_after);
                     }
@@ -232,7 +238,8 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
 }
 
 impl Shared {
-    /// Begins to load the places of a batch's keys in the hot rows and the memtables: all at once, and before the writer's lock is taken.
+    /// Prefetches the index slots of a batch's keys in the hot rows and the memtables, before the writer lock
+    /// is taken.
     fn prefetch(&self, batch: &Batch) {
         let hashes = batch.hashes.get(..PREFETCHED_KEYS_MAX).unwrap_or(&batch.hashes);
         self.rows.iter().for_each(|rows| rows.prefetch_index(hashes));
@@ -257,7 +264,7 @@ impl Shared {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
             let is_its = |(state, _): &(&Arc<TreeState>, _)| state.id == operation.tree;
-            // Nearly always the tree of the operation before.
+            // This is nearly always the tree of the previous operation.
             if !trees.get(at).is_some_and(is_its) {
                 at = trees.iter().position(is_its).unwrap_or(trees.len());
             }
@@ -274,7 +281,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Seals what has become large or cluttered, and wakes the flushing thread.
+    /// Seals memtables that have become large or cluttered, and wakes the flush thread.
     fn after_insert(&self, trees: &[(&Arc<TreeState>, Arc<dyn Memtable>)], added: u64) {
         let limit = self.settings.memtable_limit_bytes();
         let mut wanted = self.stall.add(added);
@@ -289,7 +296,7 @@ impl Shared {
     }
 }
 
-/// Puts one operation into its tree's memtable; answers the memory taken and whether it was late.
+/// Inserts one operation into its tree's memtable. Returns the memory used and whether the write was late.
 pub(super) fn insert_operation(
     state: &TreeState,
     memtable: &dyn Memtable,

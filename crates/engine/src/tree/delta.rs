@@ -1,4 +1,4 @@
-//! What changed between two versions: enough to bring a copy that is at the one to the other.
+//! The changes between two versions of a tree, which bring a replica from the first version to the second.
 
 use super::{Sources, Tree};
 use crate::error::{Error, Result};
@@ -21,35 +21,37 @@ pub struct DeltaEntry {
     pub kind: FoundKind,
     /// The value; empty for a tombstone.
     pub value: Bytes,
-    /// When it expires.
+    /// The expiry time.
     pub expires_at: Option<u64>,
     /// The caller's tag.
     pub tag: u8,
 }
 
-/// The changes of a tree between two versions, in key order, of a key the highest version first. Reads a fixed state, as a range does.
+/// An iterator over the changes of a tree between two versions, in key order and then by descending version.
+/// Like a range, it reads a fixed state.
 ///
-/// Apply [`Delta::clears`] with [`Batch::clear_below`](crate::Batch::clear_below), and the entries in any order: versions decide.
+/// Apply [`Delta::clears`] with [`Batch::clear_below`](crate::Batch::clear_below). The entries can be applied
+/// in any order, because the highest version wins.
 pub struct Delta {
     merge: Merge,
     view: Visibility,
     since: Version,
     cleared: Option<Cleared>,
     clears: Vec<Version>,
-    /// The key and version that are decided already.
+    /// The last key and version that were processed.
     decided: Option<(Bytes, Version)>,
     failed: bool,
-    /// Keeps the files in place.
+    /// Keeps the files from being removed.
     pin: Arc<Sources>,
 }
 
 impl Tree {
-    /// What is in the view with a version above `since` (and at or below `view.at`): values, tombstones and clears, not what was taken back.
-    /// Tables that end below `since` are not read.
+    /// Returns the values, tombstones and clears in the view with a version above `since` and at or below
+    /// `view.at`, except retracted ones. Tables without a version above `since` are not read.
     ///
     /// # Errors
-    /// `HistoryGone` if a tombstone above `since` was dropped already: the copy would keep what is deleted here. `Io` and `Damaged` of the
-    /// files read, also by the iterator, which then ends.
+    /// `HistoryGone` if a tombstone above `since` was already dropped, because the replica would keep deleted
+    /// data. `Io` and `Damaged` from reading files; the iterator can also return these, and then ends.
     pub fn delta(&self, since: Version, view: &View<'_>) -> Result<Delta> {
         let (pin, upto) = self.pin(view);
         self.state.check_readable(view.at)?;
@@ -70,12 +72,12 @@ impl Tree {
 }
 
 impl Delta {
-    /// The present clears, lowest first.
+    /// Returns the versions of the clears in the delta, in ascending order.
     pub fn clears(&self) -> &[Version] {
         &self.clears
     }
 
-    /// Everything up to this sequence is in it.
+    /// Returns the highest sequence that the delta includes.
     pub fn sequence(&self) -> Sequence {
         self.view.upto
     }
@@ -91,7 +93,8 @@ impl Delta {
             if seen && fresh {
                 let key = self.merge.key_bytes();
                 self.decided = Some((key.clone(), head.version));
-                // Of one key and version the newest operation decides; a marker says that there is nothing.
+                // For each key and version the newest operation wins. If it is a retract marker, there is no
+                // entry.
                 if head.kind != Kind::Retract && !self.cleared.is_some_and(|cleared| cleared.deletes(&head)) {
                     let Head { version, expires_at, tag, kind, .. } = head;
                     let value = self.value(&key, &head)?;

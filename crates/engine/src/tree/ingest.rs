@@ -1,4 +1,4 @@
-//! Trees as files: given out as links to their tables, and taken in from another store.
+//! Exports a tree as hard links to its files, and ingests such files from another store.
 
 use super::Tree;
 use super::origin::{ORIGIN, Origin};
@@ -15,32 +15,32 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes copied at once where a file can't be linked.
+/// The buffer size for copying a file that cannot be linked.
 const COPY_BYTES: usize = 1 << 20;
 
-/// The files of a tree, as [`Tree::export`] left them.
+/// The files written by [`Tree::export`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exported {
-    /// Each with its length.
+    /// The path and length of each file.
     pub files: Vec<(PathBuf, u64)>,
-    /// The largest version in them.
+    /// The largest version in the files.
     pub largest_version: Version,
 }
 
 impl Tree {
-    /// Puts the files of the tree, with everything written so far, into a new folder: as links where the device allows it. What was pending
-    /// is among it: [`Tree::ingest`] takes a ceiling.
+    /// Exports the tree, with all earlier writes, into a new directory, using hard links where possible.
+    /// Pending versions are included; the ceiling of [`Tree::ingest`] can exclude them.
     ///
     /// # Errors
-    /// `Io` and `DiskFull` of the files written, `Poisoned`, `Invalid` if there is something in the folder; `Damaged` if a
-    /// file does not match its checksum.
+    /// `Io` and `DiskFull` from writing files, `Poisoned`, `Invalid` if the directory is not empty; `Damaged`
+    /// if a file does not match its checksum.
     pub fn export(&self, dir: impl AsRef<Path>) -> Result<Exported> {
         let (dir, shared) = (dir.as_ref(), &self.shared);
         shared.check_open()?;
         self.state.check_exists()?;
         new_folder(&*shared.parts.fs, dir)?;
         shared.flush_trees(&[Arc::clone(&self.state)])?;
-        // Pinned under the lock of the file set, so that tables and blobs belong together.
+        // Pin under the manifest lock, so that the tables and blob files are consistent.
         let (pin, record) = shared
             .versions
             .read(|state| (self.state.sources.load_full(), state.trees.get(&self.state.id).cloned()));
@@ -73,15 +73,16 @@ impl Tree {
         Ok(exported)
     }
 
-    /// Takes in the files of another store's tree, in the order in which [`Tree::export`] gave
-    /// them, all at once. What they hold above the ceiling is not visible and is dropped in time.
-    /// Floors don't matter here. Everything taken in is visible to every snapshot, so the tree
-    /// should not be read meanwhile: `docs/decisions/015` says why.
+    /// Atomically ingests the files of another store's tree, which must be in the order that [`Tree::export`]
+    /// returned. Entries above the ceiling are invisible and are eventually dropped. Floors are not checked.
+    /// The ingested data is visible to every snapshot, so the tree should not be read in the meantime; see
+    /// `docs/decisions/015`.
     ///
-    /// The files stay where they are; they are linked, or copied where they can't be.
+    /// The source files are not moved. They are linked, or copied if that is not possible.
     ///
     /// # Errors
-    /// `Damaged` and `UnknownFormat` of the files, `Invalid` if one that a table points into is missing; `Io`, `DiskFull`, `Poisoned`.
+    /// `Damaged` and `UnknownFormat` from the files, `Invalid` if a blob file that a table refers to is
+    /// missing; `Io`, `DiskFull`, `Poisoned`.
     pub fn ingest(&self, files: &[impl AsRef<Path>], ceiling: Version) -> Result<()> {
         let shared = &self.shared;
         shared.check_open()?;
@@ -89,10 +90,10 @@ impl Tree {
         let fs = &*shared.parts.fs;
         let mut taken = Taken::default();
         let result = self.take_in(files, ceiling, &mut taken);
-        // An edit that failed can still be found in the manifest: then the files must be there.
+        // A failed edit may still have reached the manifest, in which case the files must be kept.
         if result.is_err() && !shared.versions.has_failed() {
             for path in &taken.paths {
-                // Of what is left the next start rids us.
+                // The next start removes any leftovers.
                 let _ = fs.remove(path);
             }
         }
@@ -123,7 +124,7 @@ impl Tree {
         shared.install_foreign(&self.state, self.arrived(taken)?)
     }
 
-    /// What is to be installed: the first table given is the newest.
+    /// Prepares the ingested files for installation. The first table that was given is the newest.
     fn arrived(&self, taken: &mut Taken) -> Result<Arrived> {
         let (files, tree) = (&self.shared.files, self.state.id);
         let added = |&blob: &BlobFile| Change::BlobAdded { tree, blob };
@@ -188,19 +189,19 @@ impl Tree {
     }
 }
 
-/// What an ingestion has made so far.
+/// The progress of an ingestion.
 #[derive(Default)]
 struct Taken {
-    /// Of tables that were taken in there already.
+    /// The origins of tables that the source store had itself ingested.
     origins: HashMap<PathBuf, Origin>,
-    /// Their ids of blob files, and ours.
+    /// Maps the source's blob file ids to this store's.
     blobs: HashMap<u64, u64>,
     blobs_added: Vec<BlobFile>,
     tables: Vec<(TableMeta, Foreign)>,
     paths: Vec<PathBuf>,
 }
 
-/// The clears that come along, by the count of this store: before everything that was written here.
+/// Returns the clears in the ingested tables, with sequence 0 so that they precede all writes of this store.
 fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result<Vec<Cleared>> {
     let mut clears = Clears::default();
     let mut operations = Vec::new();
@@ -220,7 +221,8 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result
         clears = with_operation(&clears, head, &[]);
     }
     match clears.marks.iter().find(|mark| mark.retracted.is_some()) {
-        // Its sequences say what was taken back, and here they say nothing. At the source a compaction rids the tree of both.
+        // A retraction depends on the source's sequences, which are meaningless here. A compaction at the
+        // source removes both the clear and its retraction.
         Some(mark) => Err(Error::Invalid(format!(
             "a clear at version {} that was taken back is still in the files: compact the source first",
             mark.cleared.version
@@ -233,7 +235,7 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result
     }
 }
 
-/// Makes a folder that must not hold anything yet.
+/// Creates a directory, and fails if it exists and is not empty.
 pub(crate) fn new_folder(fs: &dyn Fs, dir: &Path) -> Result<()> {
     fs.create_dir_all(dir).map_err(|e| Error::io("create", dir, e))?;
     match fs.list(dir).map_err(|e| Error::io("list", dir, e))?.first() {
@@ -244,7 +246,7 @@ pub(crate) fn new_folder(fs: &dyn Fs, dir: &Path) -> Result<()> {
     }
 }
 
-/// A second name for an immutable file; a durable copy where the device gives none.
+/// Hard-links an immutable file, or makes a durable copy if links are not possible.
 pub(crate) fn link(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     match fs.hard_link(from, to) {
         Ok(()) => Ok(()),

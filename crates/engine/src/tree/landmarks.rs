@@ -1,15 +1,16 @@
-//! Keys that cut a tree into parts of about as many entries: from a few parts follows about how much there is in all.
+//! Samples keys that split a tree into parts with similar numbers of entries, so that totals can be estimated
+//! from a few parts.
 
 use super::Tree;
 use crate::error::Result;
 use bytes::Bytes;
 
 impl Tree {
-    /// Keys, in order, between which there are about so many entries of each source. The more entries there are, the fewer keys should be asked for.
-    /// May wait for the disk.
+    /// Returns sorted keys with about `entries` entries of each memtable and table between them. Larger trees
+    /// should be sampled more sparsely. May wait for the disk.
     ///
     /// # Errors
-    /// `Io` and `Damaged` of the files read.
+    /// `Io` and `Damaged` from reading files.
     pub fn landmarks(&self, entries: u64) -> Result<Vec<Bytes>> {
         let sources = self.state.sources.load_full();
         let mut keys = Vec::new();

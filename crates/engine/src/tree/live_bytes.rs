@@ -19,11 +19,11 @@ impl Tree {
     /// Returns the uncompressed size in bytes of the newest version of every key. Deleted keys and entries
     /// that expired at or before the expiry floor are left out.
     ///
-    /// The keys and entries that are examined are subtracted from `budget`, and the result is `None` if
-    /// that does not suffice. May wait for the disk, but reads no blob files.
+    /// The keys and entries that are examined are subtracted from `budget`, and the result is `None` if that
+    /// does not suffice. May wait for the disk, but reads no blob files.
     ///
     /// # Errors
-    /// `Io` and `Damaged` of the files read.
+    /// `Io` and `Damaged` from reading files.
     pub fn live_bytes(&self, budget: &mut CountBudget) -> Result<Option<u64>> {
         let scan = self.scan(.., &View::newest(), Direction::Forward, ScanLimit::NONE)?;
         scan.sum_bytes(self.state.floor(FloorKind::Expiry), budget)

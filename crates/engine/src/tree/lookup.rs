@@ -1,4 +1,4 @@
-//! The way of a lookup of one key: hot rows, memtables, tables.
+//! Point lookups, which search the hot rows, the memtables and the tables.
 
 use super::{Sources, Tree};
 use crate::cache::{Answer, Begin, Known, RowKey, Rows};
@@ -14,15 +14,16 @@ use crate::view::{Cached, Found, FoundKind, FoundVersion, View};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// A key that is looked for.
+/// The key and options of a lookup.
 struct Sought<'t, 'k> {
     key: &'k [u8],
     hash: u64,
-    /// Where the answer is to be kept, and under which stamp.
+    /// The row cache, row key and stamp under which to cache the result.
     keeps: Option<(&'t Rows, RowKey<'k>, u64)>,
-    /// Only memtables are asked.
+    /// Whether only the memtables are searched.
     in_memtables: bool,
-    /// Whether it counts as a reason to warm the store. What a writer asks for is about to change.
+    /// Whether a miss counts towards warming the store. A writer's lookup does not, because the key is about
+    /// to change.
     warms: bool,
 }
 
@@ -35,14 +36,15 @@ impl Tree {
         self.get_from_sources(&sought, view, access)
     }
 
-    /// A key in the memtables. Meanwhile the line of the hot rows is loaded that its write will change.
+    /// Prepares a lookup in the memtables only, and prefetches the row index line that the following write
+    /// will change.
     fn sought_by_writer<'k>(&self, key: &'k [u8]) -> Sought<'_, 'k> {
         let hash = key_hash(key);
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
         Sought { key, hash, keeps: None, in_memtables: true, warms: false }
     }
 
-    /// The newest state, for a caller that writes the key next.
+    /// Looks up the newest entry for a caller that is about to write the key.
     pub(super) fn get_by_writer(&self, key: &[u8]) -> Result<Cached> {
         let (sought, view) = (self.sought_by_writer(key), View::newest());
         if let found @ Cached::Ready(_) = self.get_from_sources(&sought, &view, Access::Cached)? {
@@ -54,7 +56,8 @@ impl Tree {
         }
     }
 
-    /// The newest version, for a caller that writes the key next: no row is kept, which the write would take out again.
+    /// Looks up the newest version for a caller that is about to write the key. Caches no row, because the
+    /// write would invalidate it.
     pub(super) fn version_by_writer(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
         let (sought, view) = (self.sought_by_writer(key), View::newest());
         if let found @ Cached::Ready(_) = self.version_from_sources(&sought, &view, Access::Cached)? {
@@ -91,9 +94,9 @@ impl Tree {
         })))
     }
 
-    /// What the hot rows don't know.
+    /// Looks up a key that missed the hot rows.
     fn get_from_sources(&self, sought: &Sought<'_, '_>, view: &View<'_>, access: Access) -> Result<Cached> {
-        // The sources keep the blob file in place that the entry may point into.
+        // Holding the sources keeps the blob file that the entry may refer to from being removed.
         let sources = self.state.sources.load();
         let Cached::Ready(answer) = self.find(&sources, sought, view, access)? else {
             return Ok(Cached::WouldRead);
@@ -132,7 +135,8 @@ impl Tree {
         })
     }
 
-    /// The answer of the hot rows, or what to look for in the sources: they are to be loaded after this.
+    /// Returns the result from the hot rows or, on a miss, the lookup to run on the sources. The sources must
+    /// be loaded after this call.
     fn look_in_rows<'t, 'k, T>(
         &'t self,
         key: &'k [u8],
@@ -161,7 +165,8 @@ impl Tree {
         }
     }
 
-    /// The sources were loaded before: what they lack is then newer than the sequence that is read at, never older.
+    /// Searches the sources. They were loaded before the read sequence is taken here, so any writes that they
+    /// lack are the most recent ones, never older ones.
     fn find(
         &self,
         sources: &Sources,
@@ -186,7 +191,8 @@ impl Tree {
         if let Some(cleared) = cleared
             && answer.as_ref().is_none_or(|(head, _)| cleared.deletes(head))
         {
-            // A clear answers as a tombstone, for every key, so that the answer does not depend on what was there or what compaction removed.
+            // A clear is returned as a tombstone for every key, so that the result does not depend on what
+            // existed before or what compaction has removed.
             let (version, sequence) = (cleared.version, cleared.sequence);
             let head =
                 Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
@@ -195,7 +201,7 @@ impl Tree {
         if !sought.in_memtables {
             self.state.misses.note(sought.hash, answer.is_none());
         }
-        // A row would outlive a tombstone or purge marker that compaction purges.
+        // Do not cache tombstones or purge markers: the row would outlive them when compaction drops them.
         let is_marker = |keys: PurgeKeys| sought.key.starts_with(&[keys.marker]);
         if let Some((rows, key, stamp)) = &sought.keeps
             && !self.shared.settings.purge.is_some_and(is_marker)
@@ -220,7 +226,8 @@ fn found_version(head: &Head) -> FoundVersion {
     FoundVersion { version, sequence, kind: FoundKind::of(kind), expires_at, tag }
 }
 
-/// How the memtables' entries change the lookup; `None` if they have none of the key.
+/// Offers the memtables' entries to the lookup and returns its last step, or `None` if they have no entry for
+/// the key.
 fn find_in_memory(
     sources: &Sources,
     sought: &Sought<'_, '_>,
@@ -263,7 +270,8 @@ fn find_in_tables(
     Ok(Looked::Done)
 }
 
-/// How a table's entries change the lookup; `None` if the disk would have to be waited for.
+/// Offers a table's entries to the lookup and returns its last step, or `None` if that needs disk I/O that is
+/// not allowed.
 fn find_in_table(
     file: &TableFile,
     key: &TableLookup<'_>,
@@ -279,7 +287,7 @@ fn find_in_table(
         (Access::Cached, None) => return Ok(None),
     };
     let mut outcome = Ok(Step::Next);
-    // Sequences of a table that came from elsewhere count another store's writes.
+    // The sequences in an ingested table belong to another store.
     let max_sequence = if file.foreign.is_some() { Sequence::MAX } else { key.max_sequence };
     let mut key = *key;
     key.max_sequence = max_sequence;
@@ -287,7 +295,7 @@ fn find_in_table(
         let mut head = candidate.head;
         head.late |= file.is_all_late();
         if let Some(foreign) = file.foreign {
-            // It came from another store, whose order of writes says nothing about ours.
+            // The table is from another store, whose sequences are unrelated to ours.
             head.sequence = 0;
             if head.version > foreign.ceiling {
                 return ControlFlow::Continue(());

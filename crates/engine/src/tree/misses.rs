@@ -1,23 +1,25 @@
-//! Whether the lookups in a tree find nothing of late. The filters of tables answer those sooner by themselves than after a look into the hot rows.
+//! Detects streaks of lookups that find nothing in a tree. Such lookups are faster if they skip the hot rows
+//! and go straight to the table filters.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
-/// One lookup in so many is counted, so that readers seldom write what they share.
+/// One in this many lookups is counted, so that readers rarely write to shared memory.
 const SAMPLED: u64 = 16;
-/// After so many of these in a row the rows are left out, until a key is found.
+/// After this many counted misses in a row, the hot rows are skipped until a key is found.
 const STREAK: u8 = 32;
 
 #[derive(Default)]
 pub(crate) struct Misses(AtomicU8);
 
 impl Misses {
-    /// Whether the next lookup is expected to find nothing.
+    /// Returns whether the next lookup is expected to find nothing.
     #[inline]
     pub(super) fn are_expected(&self) -> bool {
         self.0.load(Relaxed) >= STREAK
     }
 
-    /// A key with this hash was looked up; `is_miss`: neither the rows nor the sources knew it.
+    /// Records a lookup of the key with this hash. `is_miss` means that neither the rows nor the sources had
+    /// the key.
     #[inline]
     pub(super) fn note(&self, hash: u64, is_miss: bool) {
         let (before, is_sampled) = (self.0.load(Relaxed), (hash >> 16).is_multiple_of(SAMPLED));

@@ -36,7 +36,8 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The damage that has been found in a file of this tree, if any. It costs one atomic load in an undamaged store.
+    /// Returns the damage that has been found in a file of this tree, if any. Costs one atomic load in an
+    /// undamaged store.
     pub fn damage(&self) -> Option<crate::Error> {
         self.shared.damage_of(&self.state)
     }
@@ -49,25 +50,25 @@ impl Tree {
         &self.state
     }
 
-    /// Its name.
+    /// Returns the tree's name.
     pub fn name(&self) -> Arc<str> {
         Arc::clone(&self.state.name.read())
     }
 
-    /// Its number, never given to another tree of the store.
+    /// Returns the tree's id, which the store never reuses.
     pub fn id(&self) -> TreeId {
         self.state.id
     }
 
-    /// How it was created.
+    /// Returns the settings that the tree was created with.
     pub fn settings(&self) -> TreeSettings {
         self.state.settings
     }
 
-    /// What the view sees of a key; a tombstone is an answer too. May wait for the disk.
+    /// Returns the entry that the view sees for a key, which may be a tombstone. May wait for the disk.
     ///
     /// # Errors
-    /// `HistoryGone` below the floor; `Io` and `Damaged` of the files read.
+    /// `HistoryGone` below the floor; `Io` and `Damaged` from reading files.
     pub fn get(&self, key: &[u8], view: &View<'_>) -> Result<Option<Found>> {
         match self.get_by(key, view, Access::Wait)? {
             Cached::Ready(found) => Ok(found),
@@ -75,7 +76,7 @@ impl Tree {
         }
     }
 
-    /// As [`Tree::get`], if that is possible without waiting for the disk.
+    /// Like [`Tree::get`], but returns `WouldRead` instead of waiting for the disk.
     ///
     /// # Errors
     /// As [`Tree::get`].
@@ -83,8 +84,9 @@ impl Tree {
         self.get_by(key, view, Access::Cached)
     }
 
-    /// As [`Tree::get_cached`] of the newest state, for a caller that is about to write the key. It costs less where the key was written not long ago:
-    /// memtables are asked before hot rows, and what they have is not made a hot row, which the write would take out again.
+    /// Like [`Tree::get_cached`] on the newest state, for a caller that is about to write the key. It is
+    /// cheaper if the key was written recently: memtables are searched before hot rows, and a result from
+    /// them is not cached, because the write would invalidate it.
     ///
     /// # Errors
     /// As [`Tree::get`].
@@ -92,7 +94,7 @@ impl Tree {
         self.get_by_writer(key)
     }
 
-    /// Begins to bring into the processor's caches what [`Tree::get_to_write`] and a write of the key will look at first. Waits for nothing.
+    /// Prefetches the memory that [`Tree::get_to_write`] and a write of the key access first. Does not block.
     pub fn prefetch_to_write(&self, key: &[u8]) {
         let hash = crate::checksum::key_hash(key);
         let sources = self.state.sources.load();
@@ -100,7 +102,7 @@ impl Tree {
         sources.active.iter().for_each(|memtable| memtable.prefetch(hash));
     }
 
-    /// As [`Tree::get_to_write`], without the value. What it finds never becomes a hot row.
+    /// Like [`Tree::get_to_write`], but without the value. The result is never cached as a hot row.
     ///
     /// # Errors
     /// As [`Tree::get`].
@@ -108,11 +110,11 @@ impl Tree {
         self.version_by_writer(key)
     }
 
-    /// As [`Tree::get_cached`] of the newest state, but appends the value to `out`, behind what `begin` adds for its length. For a reader that would
-    /// copy the value there anyway.
+    /// Like [`Tree::get_cached`] on the newest state, but appends the value to `out`, for a reader that would
+    /// copy it there anyway. `begin` is called first with the value's length, and can append a header.
     ///
     /// # Errors
-    /// As [`Tree::get`]; then nothing was appended.
+    /// As [`Tree::get`]. On error, nothing was appended.
     pub fn append_cached(
         &self,
         key: &[u8],
@@ -122,7 +124,7 @@ impl Tree {
         self.append_by(key, out, begin)
     }
 
-    /// As [`Tree::get`] without the value, which is not read where it is stored apart.
+    /// Like [`Tree::get`], but without the value. Blob files are not read.
     ///
     /// # Errors
     /// As [`Tree::get`].
@@ -133,7 +135,7 @@ impl Tree {
         }
     }
 
-    /// As [`Tree::version_of`], if that is possible without waiting for the disk.
+    /// Like [`Tree::version_of`], but returns `WouldRead` instead of waiting for the disk.
     ///
     /// # Errors
     /// As [`Tree::get`].
@@ -141,11 +143,12 @@ impl Tree {
         self.version_by(key, view, Access::Cached)
     }
 
-    /// Streams what the view sees of a range of keys: the newest visible entry of each, in key order or backwards. Deleted keys are left out,
-    /// unless [`Range::with_tombstones`] asks for them.
+    /// Iterates over the newest visible entry of each key in a range, in ascending or descending key order.
+    /// Deleted keys are skipped unless [`Range::with_tombstones`] is used.
     ///
     /// # Errors
-    /// `HistoryGone` below the floor; `Io` and `Damaged` of the files read, also by the iterator, which then ends.
+    /// `HistoryGone` below the floor. `Io` and `Damaged` from reading files; the iterator can also return
+    /// these, and then ends.
     pub fn range<'k>(
         &self,
         keys: impl RangeBounds<&'k [u8]>,
@@ -155,7 +158,7 @@ impl Tree {
         Ok(Range::new(self.scan(keys, view, direction, ScanLimit::NONE)?))
     }
 
-    /// As [`Tree::range`] over the keys that begin with `prefix`.
+    /// Like [`Tree::range`], over the keys that begin with `prefix`.
     ///
     /// # Errors
     /// As [`Tree::range`].
@@ -168,18 +171,18 @@ impl Tree {
         self.state.pin(|| view.snapshot.map_or_else(|| self.shared.visible(), |s| s.sequence()))
     }
 
-    /// The note of exactly this version.
+    /// Returns the note of exactly this version.
     ///
     /// # Errors
-    /// `Io` and `Damaged` of the files read.
+    /// `Io` and `Damaged` from reading files.
     pub fn note(&self, version: Version) -> Result<Option<Bytes>> {
         Ok(self.notes(version..=version)?.pop().map(|(_, note)| note))
     }
 
-    /// The notes of a range of versions, the highest version first. Released ones may be among them still.
+    /// Returns the notes in a range of versions, highest version first. Released notes may still be included.
     ///
     /// # Errors
-    /// `Io` and `Damaged` of the files read.
+    /// `Io` and `Damaged` from reading files.
     pub fn notes(&self, versions: impl RangeBounds<Version>) -> Result<Vec<(Version, Bytes)>> {
         let (sources, upto) = self.pin(&View::default());
         let mut merge =
@@ -187,7 +190,7 @@ impl Tree {
         let mut notes = Vec::new();
         let mut decided = None;
         while let Some(head) = merge.head().copied() {
-            // Of one version the newest operation decides, be it note or retract.
+            // For each version the newest operation wins, whether it is a note or a retract.
             if head.sequence <= upto && decided != Some(head.version) && versions.contains(&head.version) {
                 decided = Some(head.version);
                 if head.kind == Kind::Note {
@@ -205,8 +208,9 @@ impl Tree {
         self.shared.floors_rose();
     }
 
-    /// Raises the floor of the history: reads below it answer `HistoryGone`, writes at or below it `BelowFloor`, and compaction may drop what is
-    /// shadowed at it. A lower one than before changes nothing. It is durable before anything is dropped on its account, and soon anyway.
+    /// Raises the history floor. Reads below it fail with `HistoryGone`, writes at or below it fail with
+    /// `BelowFloor`, and compaction may drop entries that are shadowed at it. An attempt to lower it is
+    /// ignored. The floor becomes durable shortly, and always before any data is dropped because of it.
     ///
     /// # Errors
     /// `Invalid` for a tree without history, or a dropped one.
@@ -227,20 +231,22 @@ impl Tree {
         self.raise(FloorKind::Tombstone, floor)
     }
 
-    /// The floor up to which compaction may drop tombstones and clears: the highest that was set, also in an earlier life, unless a crash came before it
-    /// was durable (then nothing was dropped on its account).
+    /// Returns the floor up to which compaction may drop tombstones and clears. This is the highest value
+    /// ever set, also before a restart, unless a crash occurred before it was durable. In that case nothing
+    /// was dropped because of it.
     pub fn tombstone_floor(&self) -> Version {
         self.state.floor(FloorKind::Tombstone)
     }
 
-    /// Up to which version compaction may have dropped tombstones and clears: what deleted a key at a higher one is there still. It rises before
-    /// anything is dropped.
+    /// Returns the version up to which compaction may have dropped tombstones and clears. Those with higher
+    /// versions still exist. The value is raised before anything is dropped.
     pub fn dropped_tombstones(&self) -> Version {
         self.state.floor(FloorKind::Gc)
     }
 
-    /// Sets the time up to which compaction turns expired entries into tombstones. It may be lowered, as a clock may have been wrong, and is set anew
-    /// in each life: until then nothing counts as expired.
+    /// Sets the time up to which compaction turns expired entries into tombstones. It may be lowered, because
+    /// a clock may have been wrong. It must be set again after each restart; until then nothing counts as
+    /// expired.
     ///
     /// # Errors
     /// `Invalid` for a dropped tree.
@@ -260,7 +266,8 @@ impl Tree {
         Ok(())
     }
 
-    /// About how many entries have a key that begins with this byte, older versions and tombstones counted in. Tables of earlier programs count whole.
+    /// Estimates the number of entries whose key begins with this byte, including old versions and
+    /// tombstones. For tables written by earlier releases, all entries are counted.
     pub fn entries_with(&self, first: u8) -> u64 {
         let sources = self.state.sources.load();
         let in_memory = sources
@@ -273,7 +280,7 @@ impl Tree {
         in_memory.sum::<u64>() + in_tables.sum::<u64>()
     }
 
-    /// What it holds.
+    /// Returns the tree's statistics.
     pub fn stats(&self) -> TreeStats {
         let memory = self.state.memory();
         let sources = self.state.sources.load();
@@ -297,18 +304,19 @@ impl std::fmt::Debug for Tree {
     }
 }
 
-/// What a tree holds.
+/// The statistics of a tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TreeStats {
-    /// Entries of all versions, tombstones among them: an upper bound of the keys.
+    /// The number of entries, including old versions and tombstones. This is an upper bound on the number of
+    /// keys.
     pub entries: u64,
-    /// Memory of its memtables.
+    /// The memory used by the tree's memtables, in bytes.
     pub memtable_bytes: u64,
-    /// Tables.
+    /// The number of tables.
     pub tables: u64,
-    /// Their bytes on disk.
+    /// The size of the tables on disk, in bytes.
     pub table_bytes: u64,
-    /// Bytes on disk of the large values that its tables point to, and of those that they do not any more.
+    /// The size of the blob files on disk, in bytes, including values that no table refers to any more.
     pub blob_bytes: u64,
 }

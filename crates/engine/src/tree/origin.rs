@@ -1,4 +1,5 @@
-//! What a table that was taken in from elsewhere needs beside it when it is given out again: the manifest knows it, the table itself does not.
+//! Origin files, which accompany an ingested table when it is exported again. They carry the information that
+//! is stored in the manifest but not in the table itself.
 //!
 //! ```text
 //! ceiling u64 · names of the blob files it points into, u64 each, in the order of the table's own list · CRC-32C u32 over all before it
@@ -10,21 +11,21 @@ use crate::types::Version;
 use crate::version::TableFile;
 use std::path::{Path, PathBuf};
 
-/// How such a file's name ends; it begins as the table's.
+/// The extension of an origin file. Its stem is that of the table.
 pub(super) const ORIGIN: &str = "origin";
 
-/// More names than a table has blob files.
+/// The maximum size of an origin file, which fits more blob file ids than a table can have.
 const BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct Origin {
-    /// What lies above is not seen.
+    /// Versions above the ceiling are invisible.
     pub(super) ceiling: Version,
-    /// How the blob files are named in the folder.
+    /// The ids of the blob files in the export directory.
     pub(super) blobs: Vec<u64>,
 }
 
 impl Origin {
-    /// Leaves it in the folder, for a table that has one; answers path and length.
+    /// Writes the origin file into `dir` if the table was ingested. Returns the file's path and length.
     pub(super) fn write(fs: &dyn Fs, dir: &Path, table: &TableFile) -> Result<Option<(PathBuf, u64)>> {
         let Some(foreign) = table.foreign else { return Ok(None) };
         let path = dir.join(format!("{:012}.{ORIGIN}", table.id()));

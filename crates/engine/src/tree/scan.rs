@@ -1,4 +1,4 @@
-//! Reading a range of keys step by step, where waiting for the disk does no harm and where it does.
+//! Incremental range scans, in a blocking and a memory-only variant.
 
 use super::Tree;
 use crate::error::{Error, Result};
@@ -10,7 +10,8 @@ use bytes::Bytes;
 use std::ops::{Bound, RangeBounds};
 
 impl Tree {
-    /// Reads what the view sees of a range of keys, within a limit. May wait for the disk: [`Tree::scan_cached`] does not.
+    /// Scans the entries that the view sees in a range of keys, within a limit. May wait for the disk, unlike
+    /// [`Tree::scan_cached`].
     ///
     /// ```
     /// # use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, ScanLimit, Scanned, Settings, Store, TreeSettings, View};
@@ -32,7 +33,7 @@ impl Tree {
     /// ```
     ///
     /// # Errors
-    /// `HistoryGone` below the floor; `Io` and `Damaged` of the files read.
+    /// `HistoryGone` below the floor; `Io` and `Damaged` from reading files.
     pub fn scan<'k>(
         &self,
         keys: impl RangeBounds<&'k [u8]>,
@@ -43,8 +44,9 @@ impl Tree {
         self.scan_by(&owned(&keys), view, direction, Access::Wait, limit)
     }
 
-    /// As [`Tree::scan`] from memory only: [`Scanned::WouldRead`](crate::Scanned::WouldRead) where that is not enough, be it the first step.
-    /// It neither waits for the disk nor brings many fresh entries into order.
+    /// Like [`Tree::scan`], but reads only from memory. Any step, including the first, returns
+    /// [`Scanned::WouldRead`](crate::Scanned::WouldRead) if it would have to wait for the disk or sort many
+    /// new memtable entries.
     ///
     /// # Errors
     /// As [`Tree::scan`].
@@ -58,8 +60,8 @@ impl Tree {
         self.scan_by(&owned(&keys), view, direction, Access::Cached, limit)
     }
 
-    /// Brings the fresh entries with these keys into order, however many they are, so that a [`Tree::scan_cached`] finds them so. It does not wait for the
-    /// disk.
+    /// Sorts all unsorted memtable entries in this key range, however many there are, so that
+    /// [`Tree::scan_cached`] does not have to. Does not wait for the disk.
     pub fn bring_into_order<'k>(&self, keys: impl RangeBounds<&'k [u8]>) {
         let Bounds { low, high } = owned(&keys);
         for memtable in self.state.sources.load_full().memtables() {

@@ -1,4 +1,4 @@
-//! What all handles of a tree share: where its entries are, and its floors.
+//! The state shared by all handles of a tree: its memtables and files, and its floors.
 
 use super::misses::Misses;
 use crate::blob::BlobSet;
@@ -20,7 +20,7 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// With so many tables in level 0 no memtable is flushed early.
+/// Once level 0 has this many tables, cluttered memtables are no longer flushed early.
 const TIDYING_TABLES_MAX: usize = 8;
 
 pub(crate) struct TreeState {
@@ -31,15 +31,15 @@ pub(crate) struct TreeState {
     floors: [AtomicU64; FloorKind::ALL.len()],
     /// The largest version in sealed sources: a write that is not above it is late.
     pub(crate) sealed_largest: AtomicU64,
-    /// Everything up to here is in tables.
+    /// The sequence up to which all writes are in tables.
     pub(crate) flushed: AtomicU64,
     pub(crate) dropped: AtomicBool,
-    /// What hot rows of the tree are valid in.
+    /// The generation in which the tree's hot rows are valid.
     pub(crate) era: Era,
     pub(crate) misses: Misses,
 }
 
-/// Where a tree's entries are, at a moment. Never changed, only replaced.
+/// The memtables and files of a tree at one point in time. It is never modified, only replaced.
 #[derive(Clone, Default)]
 pub(crate) struct Sources {
     pub(crate) active: Option<Arc<dyn Memtable>>,
@@ -55,14 +55,15 @@ impl Sources {
         self.active.iter().chain(self.sealed.iter())
     }
 
-    /// Whether the active memtable is to be flushed for its garbage. Not while flushes or compactions are behind: more sources would help no scan.
+    /// Returns whether the active memtable should be flushed to remove its garbage. Returns `false` while
+    /// flushes or compactions are lagging, because more sources would not make scans faster.
     pub(crate) fn wants_tidying(&self) -> bool {
         self.active.as_ref().is_some_and(|active| active.summary().is_cluttered())
             && self.sealed.is_empty()
             && self.levels.level(0).len() < TIDYING_TABLES_MAX
     }
 
-    /// One cursor for each source, the newest first.
+    /// Returns one cursor for each source, the newest first.
     pub(crate) fn cursors(
         &self,
         space: Space,
@@ -72,7 +73,7 @@ impl Sources {
         self.cursors_above(space, bounds, backward, None, Reading::Cache)
     }
 
-    /// As [`Sources::cursors`], without the tables that end at or below a version.
+    /// Like [`Sources::cursors`], but skips tables that have no version above `since`.
     pub(crate) fn cursors_above(
         &self,
         space: Space,
@@ -113,14 +114,14 @@ impl Sources {
         Ok(cursors)
     }
 
-    /// The first sequence that is in memory alone.
+    /// Returns the first sequence that is not yet in tables.
     pub(crate) fn first_unflushed(&self) -> Option<Sequence> {
         self.memtables().map(|memtable| memtable.summary().first_sequence).filter(|&first| first > 0).min()
     }
 }
 
 impl TreeState {
-    /// A tree as the manifest has it.
+    /// Creates the state of a tree from its manifest record.
     pub(crate) fn new(id: TreeId, record: &TreeRecord, files: &Arc<Files>) -> Result<TreeState> {
         let levels = Levels::of(record, files);
         let largest = levels.tables().map(|t| t.meta.properties.largest_version).max().unwrap_or(0);
@@ -145,7 +146,8 @@ impl TreeState {
         })
     }
 
-    /// Sources and a sequence that belong together: no clear up to the sequence is missing from the sources.
+    /// Returns the sources together with a consistent sequence: the sources include every clear up to that
+    /// sequence.
     pub(crate) fn pin(&self, upto: impl Fn() -> Sequence) -> (Arc<Sources>, Sequence) {
         loop {
             let (sources, upto) = (self.sources.load_full(), upto());
@@ -163,17 +165,17 @@ impl TreeState {
         self.floors[floor as usize - 1].fetch_max(value, Release);
     }
 
-    /// The one floor that may fall.
+    /// Sets the expiry floor, the only floor that may be lowered.
     pub(crate) fn set_expiry_floor(&self, time: u64) {
         self.floors[FloorKind::Expiry as usize - 1].store(time, Release);
     }
 
-    /// The memtable that takes writes, if there is one yet.
+    /// Returns the active memtable, if there is one yet.
     pub(crate) fn active(&self) -> Option<Arc<dyn Memtable>> {
         self.sources.load().active.clone()
     }
 
-    /// The memtable that takes writes. Called by the writer alone.
+    /// Returns the active memtable, creating it if necessary. Only the writer may call this.
     pub(crate) fn writable(&self, sections: Option<KeySections>) -> Arc<dyn Memtable> {
         if let Some(active) = &self.sources.load().active {
             return Arc::clone(active);
@@ -183,10 +185,11 @@ impl TreeState {
         fresh
     }
 
-    /// Closes the memtable that takes writes, if there is one. Called under the writer's lock, between two batches.
+    /// Seals the active memtable and returns whether there was one. Called under the writer lock, between two
+    /// batches.
     pub(crate) fn seal(&self) -> bool {
         let Some(active) = self.sources.load().active.clone() else { return false };
-        // What is written from now on is late unless it is above all that was sealed.
+        // From now on a write is late unless its version is above all sealed versions.
         self.sealed_largest.fetch_max(active.summary().largest_version, Relaxed);
         self.sources.rcu(|sources| {
             let mut sealed = Vec::with_capacity(sources.sealed.len() + 1);
@@ -224,7 +227,7 @@ impl TreeState {
         Ok(())
     }
 
-    /// Keeps the list of clears that readers hold ready in step with an operation on them.
+    /// Applies a clear or its retraction to the list of clears that readers use.
     pub(crate) fn note_clear(&self, head: &Head, payload: &[u8]) {
         self.sources.rcu(|sources| {
             let clears = sources.clears.as_deref().cloned().unwrap_or_default();
@@ -248,7 +251,8 @@ pub(crate) fn with_operation(clears: &Clears, head: &Head, payload: &[u8]) -> Cl
     }
 }
 
-/// A clear's payload is the first sequence of its batch: what was written with it at the same version lives.
+/// Encodes the payload of a clear, which is the first sequence of its batch. Writes of that batch at the same
+/// version survive the clear.
 pub(crate) fn clear_payload(batch: Sequence) -> [u8; 8] {
     batch.to_le_bytes()
 }
@@ -257,7 +261,7 @@ fn batch_of(payload: &[u8], sequence: Sequence) -> Sequence {
     payload.try_into().map_or(sequence, Sequence::from_le_bytes)
 }
 
-/// The clears that are in tables, the oldest operation first.
+/// Reads the clears and their retractions from the tables, and applies them in sequence order.
 fn read_clears(levels: &Levels) -> Result<Option<Arc<Clears>>> {
     let mut operations: Vec<(Head, Bytes)> = Vec::new();
     for table in levels.tables().filter(|t| t.meta.properties.clears > 0) {

@@ -1,12 +1,15 @@
-//! The trees' names and floors beside a log that is kept for ever: its records know trees by their number only, and the folder that knows the rest may be
-//! lost. Floors are here as they were at the last edit of the file set that took one along: lower ones only keep more. The file is a manifest that holds nothing but trees.
+//! The catalog of tree names and floors that is stored next to a fully retained log. Log records identify
+//! trees only by id, and the data directory that has the other information may be lost.
+//!
+//! The file is a manifest that contains only trees. Its floors are those of the last manifest edit that
+//! included one; outdated floors only retain more data.
 
 use crate::error::{Error, Result};
 use crate::fs::Fs;
 use crate::version::{Change, Manifest, StoreState, read_manifest};
 use std::path::Path;
 
-/// Writes the trees of `state` into the log's folder, durably, in the place of what was there.
+/// Durably replaces the catalog in the log directory with the trees of `state`.
 pub(crate) fn write_catalog(fs: &dyn Fs, dir: &Path, state: &StoreState) -> Result<()> {
     let mut changes = vec![Change::NextIds { file: 1, tree: state.next_tree }];
     for (&tree, record) in &state.trees {
@@ -18,10 +21,10 @@ pub(crate) fn write_catalog(fs: &dyn Fs, dir: &Path, state: &StoreState) -> Resu
     Manifest::create(fs, dir, number, &changes).map(drop)
 }
 
-/// The trees that are in the log's folder.
+/// Reads the catalog in the log directory.
 ///
 /// # Errors
-/// `Damaged` also if there is none.
+/// A missing catalog is also reported as `Damaged`.
 pub(crate) fn read_catalog(fs: &dyn Fs, dir: &Path) -> Result<StoreState> {
     let current = dir.join("CURRENT");
     let stored = read_manifest(fs, dir)?;

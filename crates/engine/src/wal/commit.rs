@@ -1,4 +1,4 @@
-//! The wait for a write to be as safe as its writer asked for.
+//! Waiting for a write to reach its requested durability.
 
 use super::core::Look;
 use super::log::Log;
@@ -12,18 +12,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-/// Resolves once everything up to a sequence is as safe as asked for: wait for it with [`Commit::wait`] or `.await` it.
+/// Resolves once all writes up to a sequence have the requested durability. Use [`Commit::wait`] or `.await`.
 ///
-/// A waiting caller may itself write and sync the group for all that wait: a hand-off to another
-/// thread would cost more. Awaiting does so only after it gave the other tasks of its executor one
-/// turn, so that their writes are in the same group. Dropping it withdraws the wait, not the write.
+/// A waiting caller may itself write and sync the group for all waiters, because a hand-off to another thread
+/// would cost more. An awaiting task first yields to its executor once, so that the writes of other tasks
+/// join the same group. Dropping a commit cancels the wait, not the write.
 #[must_use = "the write is not yet as safe as it was asked to be"]
 pub struct Commit {
     log: Arc<Log>,
     sequence: Sequence,
     durability: Durability,
     ticket: Option<Ticket>,
-    /// Whether the others had their turn since this one first found no leader.
+    /// Whether this task has yielded since it found the group without a leader.
     gave_way: bool,
 }
 
@@ -32,25 +32,26 @@ impl Commit {
         Commit { log, sequence, durability, ticket: None, gave_way: false }
     }
 
-    /// The sequence of the write's last operation.
+    /// Returns the sequence of the write's last operation.
     pub fn sequence(&self) -> Sequence {
         self.sequence
     }
 
-    /// The class that is waited for.
+    /// Returns the requested durability.
     pub fn durability(&self) -> Durability {
         self.durability
     }
 
-    /// Whether waiting would be over at once.
+    /// Returns whether waiting would finish immediately.
     pub fn is_done(&self) -> bool {
         self.log.outcome(self.sequence, self.durability).is_some()
     }
 
-    /// Waits on this thread, leading the group if it has no leader.
+    /// Blocks until the commit resolves, leading the group if it has no leader.
     ///
     /// # Errors
-    /// [`Error::Poisoned`](crate::Error::Poisoned) if the log failed: whether the write is on disk shows when the store is reopened.
+    /// [`Error::Poisoned`](crate::Error::Poisoned) if the log failed. Whether the write is on disk is unknown
+    /// until the store is reopened.
     pub fn wait(mut self) -> Result<()> {
         loop {
             match self
