@@ -1,4 +1,4 @@
-//! The state of a tree that its compactions and flushes are judged by.
+//! Captures the state of a tree that determines what its compactions and flushes may drop.
 
 use super::garbage::{Forgettable, spans};
 use super::purge::{Gathering, Purges};
@@ -34,7 +34,7 @@ impl Stand {
     }
 }
 
-/// A tree's state that a compaction is judged by.
+/// The state of a tree that a compaction is based on.
 pub(super) struct CompactionContext {
     pub(super) sources: Arc<Sources>,
     pub(super) rules: Rules,
@@ -42,9 +42,11 @@ pub(super) struct CompactionContext {
 }
 
 impl CompactionContext {
-    /// The state for a compaction of tables, or for a flush of these memtables, the newest first.
+    /// Captures the state for a compaction of tables, or for a flush of the memtables in `flushed`, newest
+    /// first.
     pub(super) fn of(shared: &Shared, tree: &TreeState, flushed: &[Arc<dyn Memtable>]) -> CompactionContext {
-        // Floors first: a write that was let in before they rose is in the memtables that are looked at afterwards.
+        // Read the floors first, so that any write that was admitted before they rose is in the memtables
+        // that are read afterwards.
         let floor = (!tree.settings.newest_only).then(|| tree.floor(FloorKind::History));
         let tombstone_floor = tree.floor(FloorKind::Tombstone);
         let (expiry_floor, notes_floor) = (tree.floor(FloorKind::Expiry), tree.floor(FloorKind::Notes));
@@ -76,13 +78,13 @@ impl CompactionContext {
         if let Some(keys) = shared.settings.purge.filter(|keys| tree.name.read().starts_with(keys.trees)) {
             match gather(keys, &sources, flushed, &rules) {
                 Ok((purges, known_upto)) => {
-                    // What is not above this can't be written any more.
+                    // Versions at or below the floor can no longer be written.
                     rules.purged_upto = known_upto.min(floor.unwrap_or(collected));
                     let all = spans(sources.levels.tables().map(|file| &file.meta));
                     let to_come = Rules { drop_upto: tombstone_floor, ..rules.clone() };
                     rules.purges = Arc::new(purges.judged(&to_come, &all));
                 }
-                // A flush must not fail on its account; a compaction of damaged tables does anyway.
+                // A flush must not fail because of this. A compaction of the damaged tables fails anyway.
                 Err(error) => tracing::warn!(%error, "purge markers can't be read: garbage stays for now"),
             }
         }
@@ -104,13 +106,13 @@ impl CompactionContext {
         choose(&self.shape(), sizes, &forgettable, &self.victims())
     }
 
-    /// Blob files that are to be emptied.
+    /// Returns the blob files whose live values should be moved out.
     pub(super) fn victims(&self) -> Vec<u64> {
         let tables = self.sources.levels.tables().map(|file| &file.meta);
         victims(&self.sources.blobs, &live_bytes(tables))
     }
 
-    /// Up to which version the choice would collect deletions at most.
+    /// Returns an upper bound on the versions of the deletions that the choice would drop.
     pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, u64>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
@@ -135,7 +137,8 @@ impl CompactionContext {
     }
 }
 
-/// Finds the purge markers that act: in tables, and in memtables that are being flushed, so that all of them are durable.
+/// Finds the active purge markers. Only tables and the memtables being flushed are searched, so that all of
+/// the markers are durable.
 fn gather(
     keys: PurgeKeys,
     sources: &Sources,
@@ -171,7 +174,8 @@ fn gather(
     Ok(gathering.finish())
 }
 
-/// The purge markers for a compaction of these tables, or for a flush: whether one may go depends on the others.
+/// Returns the purge markers for a compaction of `inputs`, or for a flush. Whether a marker may be dropped
+/// depends on the other tables.
 pub(super) fn purges_for(sources: &Sources, rules: &Rules, inputs: &HashSet<u64>) -> Purges {
     if rules.purges.is_empty() {
         return Purges::default();
@@ -180,7 +184,7 @@ pub(super) fn purges_for(sources: &Sources, rules: &Rules, inputs: &HashSet<u64>
     Purges::clone(&rules.purges).judged(rules, &spans(others.map(|file| &file.meta)))
 }
 
-/// What these memtables hold.
+/// Summarizes the contents of these memtables.
 pub(super) fn memory_of<'a>(memtables: impl Iterator<Item = &'a Arc<dyn Memtable>>) -> MemorySpan {
     memtables.fold(MemorySpan::EMPTY, |memory, memtable| {
         let summary = memtable.summary();
@@ -191,7 +195,8 @@ pub(super) fn memory_of<'a>(memtables: impl Iterator<Item = &'a Arc<dyn Memtable
     })
 }
 
-/// The rules with what is older and newer than the inputs, where the outputs go to level `to`.
+/// Returns the rules for a compaction of `inputs` into level `to`, including the tables that are older and
+/// newer than the inputs.
 pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) -> Rules {
     let inputs: HashSet<u64> = inputs.iter().copied().collect();
     let levels = &context.sources.levels;
@@ -208,7 +213,7 @@ pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) 
             newer.extend(spans(tables[..first].iter().map(|file| &file.meta)));
             older.extend(spans(tables[first..].iter().filter(other).map(|file| &file.meta)));
         } else {
-            // Their keys are apart from the inputs', but clears are not a matter of keys.
+            // Their keys do not overlap with the inputs, but clears apply regardless of keys.
             let apart = spans(tables.iter().filter(other).map(|file| &file.meta));
             older.extend(apart.into_iter().map(|span| Span { has_data: false, ..span }));
         }

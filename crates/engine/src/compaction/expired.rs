@@ -1,4 +1,4 @@
-//! Tells of entries that have expired: see [`ExpiryListener`](crate::ExpiryListener).
+//! Reports expired entries to the [`ExpiryListener`](crate::ExpiryListener).
 
 use crate::error::Result;
 use crate::store::Shared;
@@ -8,11 +8,11 @@ use crate::version::TableFile;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Keys that are named of a table that is dropped unread.
+/// The number of keys that are sampled from a table that is dropped unread.
 const NAMED_OF_TABLE: u64 = 64;
 
 impl Shared {
-    /// Tells of entries that a stream has found, and empties the list.
+    /// Reports the expired entries that a stream has found, and empties the list.
     pub(crate) fn tell_expired(&self, tree: &TreeState, found: &mut Vec<(Bytes, Version)>) {
         if let Some(listener) = self.parts.expiry_listener.as_ref().filter(|_| !found.is_empty()) {
             let name = Arc::clone(&tree.name.read());
@@ -21,7 +21,7 @@ impl Shared {
         found.clear();
     }
 
-    /// Tells of the tables among these that go unread because all of their entries have expired.
+    /// Reports those of `tables` that are dropped unread because all their entries have expired.
     pub(crate) fn tell_expired_tables(
         &self,
         tree: &TreeState,
@@ -35,7 +35,7 @@ impl Shared {
             if p.expiring < p.entries || p.expiry.is_none_or(|(_, latest)| latest > expiry_floor) {
                 continue;
             }
-            // One more: the first is named by the properties.
+            // Add the first key, which the properties provide.
             let mut keys = vec![p.smallest_key.clone()];
             file.table()?.sample(NAMED_OF_TABLE, &mut keys);
             let some: Vec<_> = keys.into_iter().map(|key| (key, p.largest_version)).collect();

@@ -1,5 +1,5 @@
-//! What of a table is garbage, as far as its properties show: tables that can be dropped unread,
-//! and those that are worth rewriting though no level is too large.
+//! Estimates garbage from table properties, to find tables that can be dropped unread and tables that are
+//! worth rewriting although no level is too large.
 
 use super::purge::Purges;
 use super::rules::{MemorySpan, Rules, Span};
@@ -11,26 +11,27 @@ use std::collections::HashMap;
 /// A table is rewritten when at least one entry in this many is garbage.
 const GARBAGE_PART: u64 = 5;
 
-/// What the tree's floors and views allow to be purged.
+/// The limits that a tree's floors and snapshots put on garbage collection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forgettable<'a> {
-    /// History below is gone; `None` for a tree that keeps none.
+    /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
-    /// Tombstones up to here may be purged.
+    /// Tombstones up to this version may be purged.
     pub(crate) tombstone_floor: Version,
-    /// What expired up to here is deleted.
+    /// Entries that expired by this time are deleted.
     pub(crate) expiry_floor: u64,
-    /// Notes below are released.
+    /// Notes below this version are released.
     pub(crate) notes_floor: Version,
-    /// The highest clear that every view sees and that can't be retracted any more.
+    /// The highest clear that every view sees and that can no longer be retracted.
     pub(crate) settled_clear: Option<Version>,
-    /// The oldest sequence that someone may read at; `u64::MAX` without any.
+    /// The oldest sequence that a reader may use, or `u64::MAX` if there is no snapshot.
     pub(crate) oldest_view: Sequence,
-    /// The purge markers that act.
+    /// The active purge markers.
     pub(crate) purges: &'a Purges,
-    /// What memtables hold.
+    /// A summary of the memtables.
     pub(crate) memory: MemorySpan,
-    /// Garbage that tables seemed to hold right after they were written: that much is no garbage, or can't be dropped.
+    /// The estimated garbage of each table right after it was written. That amount is either not garbage or
+    /// cannot be dropped.
     pub(crate) baseline: &'a HashMap<u64, u64>,
 }
 
@@ -38,17 +39,18 @@ pub(crate) struct Forgettable<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Disposal {
     pub(crate) tables: Vec<u64>,
-    /// The highest version of a tombstone that goes with them, those of expired entries included.
+    /// The highest version of a tombstone that is dropped with the tables, counting expired entries as
+    /// tombstones.
     pub(crate) collects: Version,
 }
 
 impl Forgettable<'_> {
-    /// Up to which version deletions may be purged.
+    /// Returns the version up to which deletions may be purged.
     fn forget_upto(&self) -> Version {
         self.floor.map_or(self.tombstone_floor, |floor| floor.min(self.tombstone_floor))
     }
 
-    /// All tables that hold nothing any more.
+    /// Returns all tables that contain only garbage.
     pub(crate) fn unread(&self, shape: &Shape<'_>) -> Option<Disposal> {
         let mut disposal = Disposal { tables: Vec::new(), collects: 0 };
         for (level, tables) in shape.levels.iter().enumerate() {
@@ -62,7 +64,7 @@ impl Forgettable<'_> {
         (!disposal.tables.is_empty()).then_some(disposal)
     }
 
-    /// If the table can go unread, up to which version that collects.
+    /// If the table can be dropped unread, returns the version up to which that drops deletions.
     fn goes_unread(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> Option<Version> {
         let p = &table.properties;
         if p.note_versions.is_some_and(|(_, largest)| largest >= self.notes_floor) {
@@ -75,13 +77,13 @@ impl Forgettable<'_> {
             return Some(clear);
         }
         if p.clears == 0 && self.purges.cover_all(p) {
-            // Who lacks a deletion in it lacks the marker, too, or has nothing below it.
+            // A replica that lacks a deletion in this table also lacks the marker, or has no data below it.
             return Some(0);
         }
         self.wholly_expired(shape, index, table).then_some(p.largest_version)
     }
 
-    /// Whether all entries have expired, and the tombstones that they become hide nothing.
+    /// Returns whether all entries have expired, and the tombstones that they would become shadow nothing.
     fn wholly_expired(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> bool {
         let p = &table.properties;
         let expired = p.expiry.is_some_and(|(_, latest)| latest <= self.expiry_floor)
@@ -101,12 +103,13 @@ impl Forgettable<'_> {
             })
     }
 
-    /// The table of which most is garbage, if that is enough to rewrite it.
+    /// Returns the table with the largest share of garbage, if that share justifies a rewrite.
     pub(crate) fn worst<'t>(&self, shape: &Shape<'t>) -> Option<(usize, &'t TableMeta)> {
         let garbage = |level: usize, table: &'t TableMeta| {
             let p = &table.properties;
             let all = (p.entries + p.notes + p.clears).max(1);
-            // To look through all deeper tables costs more than to read properties: only where it could matter.
+            // Searching all deeper tables costs more than reading the properties, so do it only if it could
+            // change the result.
             let most = self.estimate(p, true);
             let bottom =
                 || (level + 1..LEVELS).all(|below| !shape.levels[below].iter().any(|t| overlap(t, table)));
@@ -127,19 +130,21 @@ impl Forgettable<'_> {
         worst.filter(|(part, _, _)| *part >= 1000 / GARBAGE_PART).map(|(_, level, table)| (level, table))
     }
 
-    /// About how many of a table's entries were declared garbage, and how many of its markers have nothing left to cover.
+    /// Estimates the number of a table's entries that purge markers cover, plus its markers that have nothing
+    /// left to cover.
     pub(crate) fn purged(&self, p: &Properties) -> u64 {
         self.purges.garbage_in(p) + self.purges.idle_in(p)
     }
 
-    /// Whether so much of a table was declared garbage that it is worth rewriting: that needs no other table.
+    /// Returns whether purge markers cover enough of a table to justify a rewrite, which needs no other
+    /// table.
     pub(crate) fn is_purged(&self, table: &TableMeta) -> bool {
         let baseline = self.baseline.get(&table.id).copied().unwrap_or(0);
         let purged = self.purged(&table.properties).saturating_sub(baseline);
         purged > 0 && purged >= table.properties.entries / GARBAGE_PART
     }
 
-    /// How many clears of a table could be purged, as nothing is under them any more.
+    /// Returns the number of a table's clears that can be purged because they no longer cover any data.
     fn idle_clears(&self, shape: &Shape<'_>, table: &TableMeta) -> u64 {
         let p = &table.properties;
         let Some(highest) =
@@ -154,8 +159,8 @@ impl Forgettable<'_> {
         if idle { p.clears } else { 0 }
     }
 
-    /// About how many of a table's entries a rewrite would drop; `bottom` if nothing deeper holds its keys. Where only part of a range
-    /// of versions or times counts, entries are taken as spread evenly.
+    /// Estimates how many of a table's entries a rewrite would drop. `bottom` means that no deeper table
+    /// overlaps its keys. Versions and expiry times are assumed to be evenly distributed.
     pub(crate) fn estimate(&self, p: &Properties, bottom: bool) -> u64 {
         if p.largest_sequence > self.oldest_view {
             return 0;
@@ -174,13 +179,15 @@ impl Forgettable<'_> {
             let largest = p.largest_tombstone.unwrap_or(p.largest_version);
             scale(p.tombstones, part_of(p.smallest_version, largest, self.forget_upto()))
         };
-        // Higher up, tombstones are worth taking down to what they hide; what has expired becomes one of them.
+        // In upper levels, it pays to move tombstones down to the entries that they shadow. Expired entries
+        // become tombstones.
         let deleted = if bottom { expired + forgotten } else { expired.max(forgotten) };
         (shadowed + cleared + deleted).min(p.entries) + released
     }
 }
 
-/// Whether another table's entries neither show once a deletion in this one is purged nor are taken back by it.
+/// Returns whether the entries of `other` can neither reappear when a deletion in `this` is purged, nor
+/// retract that deletion.
 fn apart(other: &Properties, this: &Properties, older: bool) -> bool {
     if older {
         other.smallest_version > this.largest_version
@@ -189,7 +196,7 @@ fn apart(other: &Properties, this: &Properties, older: bool) -> bool {
     }
 }
 
-/// Which part of the range lies at or below `upto`, in thousandths.
+/// Returns the fraction of the range that is at or below `upto`, in thousandths.
 fn part_of(low: u64, high: u64, upto: u64) -> u64 {
     if upto < low {
         return 0;
@@ -204,13 +211,13 @@ fn scale(count: u64, thousandths: u64) -> u64 {
     (u128::from(count) * u128::from(thousandths) / 1000) as u64
 }
 
-/// The state that is judged by, for a compaction of these tables.
+/// Returns the `Span` of each table.
 pub(crate) fn spans<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<Span> {
     tables.map(|table| Span::of(&table.properties)).collect()
 }
 
 impl Rules {
-    /// The rules as the strategy sees them.
+    /// Converts the rules to the form that the compaction strategy uses.
     pub(crate) fn forgettable<'a>(
         &'a self,
         tombstone_floor: Version,

@@ -1,5 +1,8 @@
-//! Carries out a choice: reads the inputs, lets the stream judge, writes the outputs, and makes the edit. The order is what makes it safe:
-//! the collection floor is durable before anything rests on it; tables and their names are durable before the edit; inputs go after it.
+//! Runs a chosen compaction: reads the inputs, filters them through the stream, writes the outputs, and
+//! commits the manifest edit.
+//!
+//! Crash safety depends on the order of the steps. The GC floor is durable before anything depends on it, new
+//! tables and their directory entries are durable before the edit, and the inputs are removed after it.
 
 use super::context::{CompactionContext, rules_for};
 use super::output::{Apart, Outputs, Written, sync_dirs};
@@ -22,29 +25,32 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// Bytes at which an output table is closed.
+/// The size at which an output table is closed.
 const TABLE_BYTES: u64 = 32 << 20;
-/// The target of level 0, however much memory there is for writes: what is there is read by every lookup.
+/// The maximum target size of level 0, regardless of the write buffers, because every lookup searches that
+/// level.
 const LEVEL_0_BYTES_MAX: u64 = 128 << 20;
-/// Tables in level 0 of a tree from which on its flushes wait: writes are then slowed to what compaction sustains.
+/// The number of tables in level 0 at which a tree's flushes wait. Writes then slow down to the rate that
+/// compaction sustains.
 const LEVEL_0_TABLES_STOP: usize = 32;
-/// The same in targets of level 0.
+/// The size of level 0 at which flushes wait, as a multiple of its target size.
 const LEVEL_0_TARGETS_STOP: u64 = 12;
-/// One compaction may take one part in so many of what is left on a full device.
+/// On a full disk, one compaction may use the free space divided by this number.
 const RESERVE_PART: u64 = 4;
-/// Entries after which a job looks whether the store is being closed.
+/// The number of entries after which a job checks whether the store is being closed.
 const ENTRIES_PER_LOOK: u64 = 1024;
 
-/// Tables of which is remembered what they seemed to hold; forgetting costs a compaction that finds nothing.
+/// The maximum number of tables whose garbage baseline is remembered. Forgetting one costs a compaction that
+/// drops nothing.
 const BASELINES_MAX: usize = 4096;
 
 impl Shared {
-    /// Compacts once, if a tree needs it. Answers whether there may be more to do.
+    /// Runs one compaction if a tree needs it. Returns whether there may be more to do.
     pub(crate) fn compact_some(&self) -> Result<bool> {
         self.compact_next(false)
     }
 
-    /// As [`Shared::compact_some`], also where nothing presses.
+    /// Like [`Shared::compact_some`], but also runs compactions that are not urgent.
     pub(crate) fn settle_some(&self) -> Result<bool> {
         let _hurry = self.compactions.hurry.hurried();
         self.compact_next(true)
@@ -81,19 +87,20 @@ impl Shared {
     }
 
     fn sizes(&self) -> Sizes {
-        // Each time level 0 goes down it meets most of the level below: the larger it may grow, the less is written twice.
+        // Each compaction of level 0 rewrites most of the level below, so a larger level 0 reduces write
+        // amplification.
         let level_0_bytes = (self.settings.write_budget_bytes() * 2).min(LEVEL_0_BYTES_MAX);
         Sizes { level_0_bytes, table_bytes: TABLE_BYTES.min(level_0_bytes), idle: false }
     }
 
-    /// Bytes of a tree that compaction has yet to bring where they belong.
+    /// Returns the number of bytes of a tree that await compaction.
     pub(crate) fn compaction_debt(&self, tree: &TreeState) -> u64 {
         let sources = tree.sources.load();
         let level = |level: usize| sources.levels.level(level).iter().map(|file| &file.meta).collect();
         debt(&Shape { levels: std::array::from_fn(level) }, &self.sizes())
     }
 
-    /// Whether the tree's level 0 has grown so large that no more should come before some of it went down.
+    /// Returns whether the tree's level 0 is so large that flushes should wait until some of it is compacted.
     pub(crate) fn compaction_is_behind(&self, tree: &TreeState) -> bool {
         let sources = tree.sources.load();
         let tables = sources.levels.level(0);
@@ -101,7 +108,7 @@ impl Shared {
         tables.len() >= LEVEL_0_TABLES_STOP || bytes >= self.sizes().level_0_bytes * LEVEL_0_TARGETS_STOP
     }
 
-    /// Opens new tables before readers meet them: these may not be allowed to wait.
+    /// Opens new tables before readers need them, because some readers must not block.
     pub(crate) fn open_level_0(&self) {
         for tree in self.tree_states() {
             for file in tree.sources.load().levels.level(0) {
@@ -126,11 +133,12 @@ impl Shared {
         check_order(&context.sources.levels, &choice)?;
         let collects = context.collects(&choice, &state.baseline);
         if collects > tree.floor(FloorKind::Gc) {
-            // From here on what such a deletion hides is refused, and peers that lack it take everything anew.
+            // From now on, writes that such a deletion would shadow are rejected, and replicas that lack the
+            // deletion need a full copy.
             tree.raise_floor(FloorKind::Gc, collects);
             self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value: collects }], || ())?;
         }
-        // Judged anew, now that nothing below the collection floor can come any more.
+        // Capture the state again, now that nothing can be written below the GC floor.
         let context = CompactionContext::of(self, tree, &[]);
         match choice {
             Choice::Drop { .. } => {
@@ -216,7 +224,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Compaction must not take the space that a flush needs. Of the reserve it gets a part: what is deleted on a full device is to free space.
+    /// Checks that a compaction leaves the space that a flush needs. It may use a part of the reserve, so
+    /// that deleting data on a full disk frees space.
     fn check_room(&self, needed: u64) -> Result<()> {
         let available_bytes = self.parts.fs.free_bytes(&self.path).unwrap_or(u64::MAX);
         let needed_bytes = needed + self.settings.disk_reserve_bytes;
@@ -226,8 +235,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Reads all of `merge`, and writes what stays. `progress` gets the entries read since the last
-    /// time, and the bytes written in all.
+    /// Reads all of `merge` and writes the entries that must be kept. `progress` receives the number of
+    /// entries read since its last call and the total bytes written.
     pub(super) fn judge(
         &self,
         tree: &TreeState,
@@ -267,14 +276,14 @@ impl Shared {
         Ok(dropped)
     }
 
-    /// Which values are stored apart from their keys in what is written now.
+    /// Returns the settings for storing the output's values in blob files.
     pub(super) fn apart<'a>(&self, victims: &'a [u64], blobs: &'a BlobSet) -> Apart<'a> {
         let Settings { blob_threshold_bytes: threshold_bytes, compression: compress, .. } = self.settings;
         Apart { threshold_bytes, compress, victims, blobs }
     }
 
-    /// Makes the edit that puts the outputs in the place of the inputs, and shows it to readers. Blob files that no table points at any
-    /// more leave with it.
+    /// Commits and publishes the manifest edit that replaces the inputs with the outputs. The edit also
+    /// removes blob files that no table refers to any more.
     fn replace(
         &self,
         tree: &TreeState,
@@ -299,8 +308,8 @@ impl Shared {
         }));
         changes.extend(blobs.iter().map(|blob| Change::BlobAdded { tree: id, blob: *blob }));
         changes.extend(unpointed.iter().map(|blob| Change::BlobRemoved { tree: id, blob: blob.meta.id }));
-        // Opened here, so that readers that may not wait find them open; and what can't be read
-        // must not replace anything.
+        // Open the tables here, so that non-blocking readers find them open, and so that an unreadable table
+        // never replaces its inputs.
         let added: Vec<_> =
             tables.iter().map(|meta| TableFile::new(&self.files, meta.clone(), None)).collect();
         added.iter().try_for_each(|file| file.table().map(drop))?;
@@ -326,7 +335,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether level 0 has the same order in memory and in the manifest.
+    /// Returns whether level 0 has the same order in memory and in the manifest.
     fn manifest_agrees(&self, tree: &TreeState) -> bool {
         self.versions.read(|state| {
             let sources = tree.sources.load();
@@ -348,7 +357,7 @@ fn check_order(levels: &Levels, choice: &Choice) -> Result<()> {
     keeps_order.then_some(()).ok_or_else(|| Error::Invalid(format!("{choice:?} would reorder level 0")))
 }
 
-/// Blob files that no table points at once the outputs are in the inputs' place.
+/// Returns the blob files that no table refers to once the outputs have replaced the inputs.
 fn unpointed(sources: &Sources, inputs: &[Arc<TableFile>], outputs: &[TableMeta]) -> Vec<Arc<BlobStore>> {
     let stays = |file: &&Arc<TableFile>| inputs.iter().all(|input| input.id() != file.id());
     let tables = sources.levels.tables().filter(stays).map(|file| &file.meta).chain(outputs);
@@ -356,7 +365,7 @@ fn unpointed(sources: &Sources, inputs: &[Arc<TableFile>], outputs: &[TableMeta]
     sources.blobs.iter().filter(|blob| !live.contains_key(&blob.meta.id)).cloned().collect()
 }
 
-/// The clears that are left.
+/// Returns `clears` without those in `gone`.
 fn without(clears: &Arc<Clears>, gone: &[(Version, Sequence)]) -> Arc<Clears> {
     if gone.is_empty() {
         return Arc::clone(clears);
@@ -370,7 +379,7 @@ fn files(levels: &Levels, ids: &[u64]) -> Vec<Arc<TableFile>> {
     levels.tables().filter(|file| ids.contains(&file.id())).cloned().collect()
 }
 
-/// The inputs as sources, the newest first.
+/// Returns cursors over the inputs, the newest first.
 fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn Cursor>>> {
     let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
     for level in 0..LEVELS {
@@ -392,7 +401,8 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
     Ok(cursors)
 }
 
-/// Notes what the new tables seem to hold of garbage already: it could not be dropped, so it is no reason to try again.
+/// Records the estimated garbage of new tables as their baseline. It could not be dropped, so it must not
+/// trigger another compaction.
 fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta], inputs: &[u64]) {
     state.baseline.retain(|table, _| !inputs.contains(table));
     if state.baseline.len() > BASELINES_MAX {

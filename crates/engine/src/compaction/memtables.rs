@@ -1,5 +1,5 @@
-//! What a flush writes: memtables are judged like the inputs of a compaction, so that what no view
-//! can see never reaches a table.
+//! Writes the output of a flush. Memtables are filtered like the inputs of a compaction, so entries that no
+//! view can see never reach a table.
 
 use super::context::{CompactionContext, memory_of, purges_for};
 use super::garbage::spans;
@@ -16,8 +16,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 impl Shared {
-    /// Writes sealed memtables of a tree, the newest first, as one table of level 0, and their large values as blob files. The last
-    /// sequence in them is `upto`. The caller makes the names durable, then the edit.
+    /// Writes sealed memtables of a tree, given newest first, as one table of level 0, and their large values
+    /// as blob files. `upto` is their last sequence. The caller must sync the directories and then commit the
+    /// manifest edit.
     pub(crate) fn write_memtables(
         &self,
         tree: &TreeState,
@@ -43,7 +44,8 @@ impl Shared {
     }
 }
 
-/// The entries of a space, without most of those that the judgement would drop because a later write hides them.
+/// Merges the entries of a space, skipping most of those that would be dropped anyway because a later write
+/// shadows them.
 fn merged(memtables: &[Arc<dyn Memtable>], space: Space, rules: &Rules) -> Result<Merge> {
     let may_be_retracted = rules.memory.has_retracts || memory_of(memtables.iter()).has_retracts;
     let hides =

@@ -1,4 +1,4 @@
-//! Compaction: which tables to rewrite, what of them must stay, and the rewriting.
+//! Compaction: chooses the tables to rewrite, decides which entries to keep, and writes the new tables.
 
 #[cfg(test)]
 mod choice_tests;

@@ -10,22 +10,23 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes at which a blob file is closed.
+/// The size at which a blob file is closed.
 const BLOB_FILE_BYTES: u64 = 64 << 20;
 
-/// Which values are stored apart from their keys.
+/// The settings for storing values in blob files.
 #[derive(Clone, Copy)]
 pub(crate) struct Apart<'a> {
-    /// Values of at least so many bytes do.
+    /// Values of at least this size are stored in blob files.
     pub(crate) threshold_bytes: u64,
     pub(crate) compress: bool,
-    /// Blob files that are being emptied: values that are in them are written anew.
+    /// The blob files that are being emptied. Their values are rewritten.
     pub(crate) victims: &'a [u64],
-    /// Where values are read from that are written anew.
+    /// The blob files from which rewritten values are read.
     pub(crate) blobs: &'a BlobSet,
 }
 
-/// Writes entries into as many tables as their size asks for. Dropped before [`Outputs::finish`] it leaves no file.
+/// Writes entries into as many tables as their size requires. Dropping it before [`Outputs::finish`] removes
+/// all its files.
 pub(crate) struct Outputs<'f, 'a> {
     files: &'f Files,
     new_id: &'a dyn Fn() -> Result<u64>,
@@ -65,7 +66,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
         }
     }
 
-    /// What was written so far, in bytes.
+    /// Returns the number of bytes written so far.
     pub(crate) fn bytes(&self) -> u64 {
         let tables: u64 = self.done.tables.iter().map(|table| table.file_bytes).sum();
         let blobs: u64 = self.done.blobs.iter().map(|blob| blob.file_bytes).sum();
@@ -74,7 +75,8 @@ impl<'f, 'a> Outputs<'f, 'a> {
         tables + blobs + open
     }
 
-    /// Adds an entry. A table is closed only between keys: below level 0 one table holds all of a key.
+    /// Adds an entry. A table is closed only between keys, because below level 0 all entries of a key must be
+    /// in one table.
     pub(crate) fn add(&mut self, space: Space, kept: Kept) -> Result<()> {
         let Kept { mut entry, keep_sequence } = kept;
         self.set_apart(&mut entry)?;
@@ -100,7 +102,8 @@ impl<'f, 'a> Outputs<'f, 'a> {
         Ok(())
     }
 
-    /// Replaces the payload by a pointer if the value is to be stored apart, or no longer where it does.
+    /// Writes the value to a blob file and replaces the payload with a pointer, if the value is large or its
+    /// blob file is being emptied.
     fn set_apart(&mut self, entry: &mut InternalEntry) -> Result<()> {
         let value = match entry.kind {
             Kind::Value if entry.payload.len() as u64 >= self.apart.threshold_bytes => entry.payload.clone(),
@@ -145,7 +148,8 @@ impl<'f, 'a> Outputs<'f, 'a> {
         Ok(())
     }
 
-    /// Closes the last files. Their folders' syncs are left to [`sync_dirs`], as there may be more files.
+    /// Closes the last files. The directories are synced later by [`sync_dirs`], because there may be more
+    /// files.
     pub(crate) fn finish(mut self) -> Result<Written<'f>> {
         self.close_values()?;
         self.close()?;
@@ -153,7 +157,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
     }
 }
 
-/// Makes the names of new files durable.
+/// Syncs the directories that contain new files.
 pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a Written<'a>>) -> Result<()> {
     let (tables, blobs) = written.fold((false, false), |(tables, blobs), written| {
         (tables || !written.tables.is_empty(), blobs || !written.blobs.is_empty())
@@ -165,7 +169,7 @@ pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a Wri
     if tables { sync(&files.tables_dir) } else { Ok(()) }
 }
 
-/// Files that are whole and durable. Unless they are installed they go.
+/// Complete and durable files. They are removed on drop unless they were installed.
 pub(crate) struct Written<'a> {
     files: &'a Files,
     pub(crate) tables: Vec<TableMeta>,
@@ -174,7 +178,8 @@ pub(crate) struct Written<'a> {
 }
 
 impl Written<'_> {
-    /// They are part of the file set, or may be: an edit that failed can still be found in the manifest.
+    /// Keeps the files, because the manifest refers to them or may do so: a failed edit may still have
+    /// reached the disk.
     pub(crate) fn keep(&mut self) {
         self.installed = true;
     }

@@ -1,12 +1,15 @@
-//! Purge markers: ordinary entries that declare a range of keys garbage, as far as its versions are below the marker's own. Reads ignore them.
+//! Purge markers: ordinary entries that declare the older versions in a range of keys to be garbage. Reads
+//! ignore them.
 //!
-//! Which markers act is decided once, before a compaction begins, from all of the tree's markers in order. From then on they are a part of its
-//! fixed [`Rules`]:
+//! The active markers are determined once, before a compaction begins, by reading all of the tree's markers
+//! in order. They are then part of its fixed [`Rules`]:
 //!
-//! - A marker *acts* when the history at its version is gone and every view sees it: then no reader is left for whom the range was alive.
-//! - It covers versions **below** its own: what came with it, or later, lives.
-//! - It *may go* when nothing that it covers is left or can come: tombstones of its version may be purged, memtables hold nothing older, and
-//!   every table that has a part of the range was written under markers up to this one at least.
+//! - A marker is *active* when the history at its version is gone and every view sees it. No remaining reader
+//!   can then need the range.
+//! - It covers versions **below** its own. Entries at the same or a later version are kept.
+//! - It *may be dropped* when no covered entry is left or can still arrive: tombstones of its version may be
+//!   purged, the memtables hold nothing older, and every table that overlaps the range was written with all
+//!   markers up to this one applied.
 
 use super::rules::{Rules, Span};
 use crate::codec::{Reader, put_varint};
@@ -19,12 +22,13 @@ use crate::types::{Kind, Version};
 use bytes::Bytes;
 use std::ops::Bound;
 
-/// Markers that act in one compaction. Others wait for the next one.
+/// The maximum number of active markers in one compaction. Further markers wait for the next one.
 const ACTING_MAX: usize = 16 << 10;
 
 impl PurgeKeys {
-    /// The value of a marker: about how many entries it covers, so that enough garbage is a reason to compact; and, if the range is not all that
-    /// begins like the marker, where it ends: a key without its first byte, itself not covered.
+    /// Encodes the value of a marker. `entries` estimates how many entries it covers, so that enough garbage
+    /// can trigger a compaction. `end` is the exclusive end of the range, as a key without its first byte;
+    /// with `None`, the range is all keys with the marker's prefix.
     pub fn value(entries: u64, end: Option<&[u8]>) -> Vec<u8> {
         let mut value = Vec::new();
         put_varint(&mut value, entries);
@@ -32,7 +36,7 @@ impl PurgeKeys {
         value
     }
 
-    /// What an entry declares garbage; `None` if it is no marker that makes sense.
+    /// Returns the range that an entry declares garbage, or `None` if it is not a valid marker.
     pub fn range(&self, key: &[u8], version: Version, value: &[u8]) -> Option<PurgeRange> {
         let rest = key.strip_prefix(&[self.marker])?;
         let mut reader = Reader::new(value);
@@ -52,33 +56,33 @@ impl PurgeKeys {
     }
 }
 
-/// What a purge marker declares garbage.
+/// The range of keys and versions that a purge marker declares garbage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PurgeRange {
     /// The first key of the range.
     pub start: Bytes,
-    /// The first one behind it; `None`: there is none.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     pub end: Option<Bytes>,
-    /// Versions below this one are garbage: the marker's own.
+    /// The marker's version. Lower versions are garbage.
     pub below: Version,
-    /// About how many entries that are.
+    /// The estimated number of covered entries.
     pub entries: u64,
 }
 
-/// A marker that acts.
+/// An active purge marker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Purge {
     /// The marker's key.
     marker: Bytes,
     version: Version,
-    /// The first key that it covers.
+    /// The first covered key.
     start: Bytes,
-    /// The first one behind; `None`: there is none.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     end: Option<Bytes>,
-    /// The furthest end of this one and all before it.
+    /// The largest end of this marker and all preceding ones.
     reach: Option<Bytes>,
-    /// About how many entries it covers.
+    /// The estimated number of covered entries.
     entries: u64,
     /// Whether the marker itself may be purged.
     may_go: bool,
@@ -95,7 +99,7 @@ impl Purge {
         *self.start <= *key && is_before(key, self.end.as_ref())
     }
 
-    /// Whether the marker may go, and be in this table.
+    /// Returns whether the marker may be dropped and may be in this table.
     fn goes_with(&self, p: &Properties) -> bool {
         let is_within = p.smallest_version <= self.version && self.version <= p.largest_version;
         self.may_go && is_within && p.covers(&self.marker)
@@ -110,19 +114,19 @@ fn is_before(key: &[u8], end: Option<&Bytes>) -> bool {
     end.is_none_or(|end| *key < **end)
 }
 
-/// The markers of a tree that act, by what they cover.
+/// The active markers of a tree, sorted by the start of their range.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Purges {
     acting: Vec<Purge>,
 }
 
-/// Finds the markers that act, as [`Purges`], from all entries with a marker's key.
+/// Collects the active markers into [`Purges`], given all entries that have a marker key.
 pub(crate) struct Gathering<'r> {
     keys: PurgeKeys,
     rules: &'r Rules,
     last: Option<(Bytes, Version)>,
     found: Purges,
-    /// Every marker up to here was found to act, or taken back.
+    /// Every marker up to this version is active or retracted.
     complete_upto: Version,
 }
 
@@ -131,7 +135,8 @@ impl<'r> Gathering<'r> {
         Gathering { keys, rules, last: None, found: Purges::default(), complete_upto: Version::MAX }
     }
 
-    /// Takes the next entry. They come in internal order, of one key and version the newest first.
+    /// Processes the next entry. Entries must be in internal order, with the newest first for each key and
+    /// version.
     pub(crate) fn offer(
         &mut self,
         key: &Bytes,
@@ -148,7 +153,8 @@ impl<'r> Gathering<'r> {
             return Ok(());
         }
         let rules = self.rules;
-        // A marker may be taken back by what is in memory, until the history at its version is gone and that is in tables.
+        // A memtable may retract a marker, until the history at the marker's version is gone and any
+        // retractions are flushed.
         let is_settled = rules.shadows(head.version) && !rules.memory.has_retracts;
         let is_seen = rules.stripe(head.sequence) == 0;
         let acts = (is_settled || is_mutated(Mutation::PurgeAboveFloor))
@@ -161,7 +167,7 @@ impl<'r> Gathering<'r> {
         Ok(())
     }
 
-    /// The markers, and up to which version there is no other: in the tables, and in memory.
+    /// Returns the active markers, and the version up to which no other marker exists in tables or memtables.
     pub(crate) fn finish(mut self) -> (Purges, Version) {
         let mut reach: Option<Option<Bytes>> = None;
         for purge in &mut self.found.acting {
@@ -183,7 +189,7 @@ impl Purges {
         self.acting.is_empty()
     }
 
-    /// Those that cover a key from the smallest to the largest of a table.
+    /// Returns the markers that overlap the key range of a table.
     fn over<'p>(&'p self, p: &'p Properties) -> impl Iterator<Item = &'p Purge> {
         self.over_range(&p.smallest_key, &p.largest_key).filter(|purge| purge.covers_part_of(p))
     }
@@ -194,7 +200,8 @@ impl Purges {
         before.take_while(|purge| is_before(smallest, purge.reach.as_ref()))
     }
 
-    /// Says of each marker whether it may go, where these tables stay as they are.
+    /// Determines for each marker whether it may be dropped, given that the tables in `others` remain
+    /// unchanged.
     pub(crate) fn judged(mut self, rules: &Rules, others: &[Span]) -> Purges {
         let all = &mut self.acting;
         for purge in all.iter_mut() {
@@ -220,19 +227,19 @@ impl Purges {
         self
     }
 
-    /// Whether the marker with this key and version may be purged.
+    /// Returns whether the marker with this key and version may be dropped.
     pub(crate) fn marker_may_go(&self, key: &[u8], version: Version) -> bool {
         let before = |purge: &Purge| (&purge.marker[..], !purge.version) < (key, !version);
         let at = self.acting.partition_point(before);
         self.acting.get(at).is_some_and(|p| *p.marker == *key && p.version == version && p.may_go)
     }
 
-    /// The highest version of a marker that may go with a table.
+    /// Returns the highest version of a droppable marker that may be in the table.
     pub(crate) fn highest_in(&self, p: &Properties) -> Option<Version> {
         self.acting.iter().filter(|purge| purge.goes_with(p)).map(|purge| purge.version).max()
     }
 
-    /// Whether all of a table is garbage.
+    /// Returns whether a marker covers the entire table.
     pub(crate) fn cover_all(&self, p: &Properties) -> bool {
         let covers_all = |purge: &Purge| {
             (purge.covers(&p.smallest_key) || is_mutated(Mutation::PurgeTableInPart))
@@ -242,8 +249,9 @@ impl Purges {
         p.entries > 0 && self.over(p).any(covers_all)
     }
 
-    /// About how many of a table's entries are garbage and can be dropped where they are: what a marker covers may lie in any of the tables that
-    /// have a part of its range, so that each of them is looked through once.
+    /// Estimates how many of a table's entries are covered and can be dropped in place. A marker's entries
+    /// may be in any table that overlaps its range, so they count for each such table until it has been
+    /// rewritten once.
     pub(crate) fn garbage_in(&self, p: &Properties) -> u64 {
         if self.is_empty() || p.entries == 0 {
             return 0;
@@ -252,13 +260,13 @@ impl Purges {
         self.over(p).filter(acts).map(|purge| purge.entries).fold(0, u64::saturating_add).min(p.entries)
     }
 
-    /// How many of a table's entries are markers that may go.
+    /// Returns the number of droppable markers that may be in the table.
     pub(crate) fn idle_in(&self, p: &Properties) -> u64 {
         self.acting.iter().filter(|purge| purge.goes_with(p)).count() as u64
     }
 }
 
-/// The markers at a key. Keys must rise.
+/// Tracks the markers that cover the current key. Keys must be visited in ascending order.
 pub(crate) struct Sweep<'r> {
     purges: &'r Purges,
     next: usize,
@@ -270,7 +278,7 @@ impl<'r> Sweep<'r> {
         Sweep { purges, next: 0, active: Vec::new() }
     }
 
-    /// Versions of the key below this one are garbage; 0 if none are.
+    /// Advances to `key` and returns the version below which its entries are garbage, or 0 if none are.
     pub(crate) fn enter(&mut self, key: &[u8]) -> Version {
         let acting = &self.purges.acting;
         while let Some(purge) = acting.get(self.next).filter(|purge| *purge.start <= *key) {

@@ -1,5 +1,5 @@
-//! What a compaction must know of the rest of the tree to judge an entry: which views may still
-//! read it, and what else may hold its key.
+//! The information about the rest of the tree that a compaction needs to decide whether to keep an entry:
+//! which views may still read it, and which other sources may hold its key.
 
 use super::purge::Purges;
 use crate::iter::{ClearMark, Clears};
@@ -9,19 +9,19 @@ use crate::types::{InternalEntry, Sequence, Version};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The keys and versions of a table that is not part of the compaction, in as far as they matter to it.
+/// The key and version ranges of a table that is not an input of the compaction.
 #[derive(Debug, Clone)]
 pub(crate) struct Span {
     pub(crate) smallest_key: Bytes,
     pub(crate) largest_key: Bytes,
-    /// Whether it holds data: the keys mean nothing otherwise.
+    /// Whether the table has data entries. If not, the keys are meaningless.
     pub(crate) has_data: bool,
     pub(crate) smallest_version: Version,
     pub(crate) largest_version: Version,
     pub(crate) smallest_late: Option<Version>,
     pub(crate) has_retracts: bool,
     pub(crate) note_versions: Option<(Version, Version)>,
-    /// See the property of the table.
+    /// See the table property of the same name.
     pub(crate) purged_upto: Version,
 }
 
@@ -45,52 +45,54 @@ impl Span {
     }
 }
 
-/// What memtables hold, over all keys.
+/// A summary of the memtables, over all keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemorySpan {
-    /// Smallest version of data; `u64::MAX` without any.
+    /// The smallest version of a data entry, or `u64::MAX` if there is none.
     pub(crate) smallest_version: Version,
     /// Whether there are retract markers.
     pub(crate) has_retracts: bool,
 }
 
 impl MemorySpan {
-    /// Memtables without an entry.
+    /// The summary of empty memtables.
     pub(crate) const EMPTY: MemorySpan = MemorySpan { smallest_version: Version::MAX, has_retracts: false };
-    /// What may hold anything.
+    /// The summary of memtables that may hold anything.
     pub(crate) const UNKNOWN: MemorySpan = MemorySpan { smallest_version: 0, has_retracts: true };
 }
 
-/// The rules of one compaction: a fixed state, taken before it began.
+/// The rules of one compaction, fixed before it begins.
 #[derive(Debug, Clone)]
 pub(crate) struct Rules {
-    /// The sequences that someone may read at, ascending: snapshots, and what is published, where inputs hold more than that.
+    /// The sequences that readers may use, in ascending order: those of snapshots, and the published sequence
+    /// if the inputs hold later entries.
     pub(crate) views: Vec<Sequence>,
-    /// History below is gone; `None` for a tree that keeps none at all.
+    /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
-    /// Tombstones and clears up to here may be dropped: the collection floor says so durably.
+    /// Tombstones and clears up to this version may be dropped. The durable GC floor is at least this high.
     pub(crate) drop_upto: Version,
-    /// What expired up to here is deleted.
+    /// Entries that expired by this time are deleted.
     pub(crate) expiry_floor: u64,
-    /// Notes below are released.
+    /// Notes below this version are released.
     pub(crate) notes_floor: Version,
-    /// All clears of the tree, wherever they are.
+    /// All clears of the tree, from all of its sources.
     pub(crate) clears: Arc<Clears>,
-    /// The purge markers that act.
+    /// The active purge markers.
     pub(crate) purges: Arc<Purges>,
-    /// Every purge marker up to here is among them, or covers nothing that is there.
+    /// Every purge marker up to this version is in `purges` or covers no existing entry.
     pub(crate) purged_upto: Version,
     /// Tables that are older than the inputs where keys overlap.
     pub(crate) older: Vec<Span>,
-    /// Tables that are newer.
+    /// Tables that are newer than the inputs.
     pub(crate) newer: Vec<Span>,
-    /// Memtables, newer than any table.
+    /// A summary of the memtables, which are newer than any table.
     pub(crate) memory: MemorySpan,
 }
 
 impl Rules {
-    /// The rules while the log is replayed. What it still holds was written before the floors rose to where they are now, so that they allow
-    /// nothing yet: a late write or a retract may follow for anything.
+    /// Returns the rules for a flush during log replay, which ignore all floors. The remaining records were
+    /// written before the floors reached their current values, so a late write or a retract may still follow
+    /// for any entry.
     pub(crate) fn of_replay(sources: &Sources, views: Vec<Sequence>) -> Rules {
         Rules {
             views,
@@ -107,25 +109,26 @@ impl Rules {
         }
     }
 
-    /// The first of the views that sees the sequence; the number of views if only the newest state does.
+    /// Returns the index of the first view that sees the sequence, or the number of views if only the newest
+    /// state does.
     #[inline]
     pub(crate) fn stripe(&self, sequence: Sequence) -> usize {
         self.views.partition_point(|&view| view < sequence)
     }
 
-    /// Whether an entry at `version` hides lower ones for good: below the floor nothing is read or
-    /// retracted.
+    /// Returns whether an entry at `version` permanently shadows lower versions. Nothing below the floor can
+    /// be read or retracted.
     pub(crate) fn shadows(&self, version: Version) -> bool {
         self.floor.is_none_or(|floor| version <= floor)
     }
 
-    /// Up to which version what every view sees as deleted may be purged.
+    /// Returns the version up to which deletions that every view sees may be purged.
     pub(super) fn forget_upto(&self) -> Version {
         self.floor.map_or(self.drop_upto, |floor| floor.min(self.drop_upto))
     }
 
-    /// The version and the batch of the highest clear that every view sees and that can't be
-    /// retracted any more.
+    /// Returns the version and batch of the highest clear that every view sees and that can no longer be
+    /// retracted.
     pub(crate) fn settled_clear(&self) -> Option<(Version, Sequence)> {
         let settled = |mark: &&ClearMark| {
             mark.retracted.is_none()
@@ -135,7 +138,7 @@ impl Rules {
         self.clears.marks.iter().rev().find(settled).map(|mark| (mark.cleared.version, mark.cleared.batch))
     }
 
-    /// Whether the entry's sequence must be distinguished from that of a clear of the same version.
+    /// Returns whether the entry must keep its sequence, to order it relative to a clear of the same version.
     pub(crate) fn stands_with_clear(&self, entry: &InternalEntry) -> bool {
         self.clears.marks.iter().any(|mark| {
             mark.cleared.version == entry.version
@@ -144,14 +147,14 @@ impl Rules {
         })
     }
 
-    /// Whether a clear may be purged: nothing outside the inputs is under it.
+    /// Returns whether a clear may be purged, because it covers nothing outside the inputs.
     pub(crate) fn clear_may_go(&self, version: Version) -> bool {
         version <= self.forget_upto()
             && self.older.iter().chain(&self.newer).all(|span| span.smallest_version > version)
             && self.memory.smallest_version > version
     }
 
-    /// Whether a table outside the inputs may hold a note of this version.
+    /// Returns whether a table outside the inputs may hold a note of this version.
     pub(crate) fn note_elsewhere(&self, version: Version) -> bool {
         let holds =
             |span: &Span| span.note_versions.is_some_and(|(low, high)| low <= version && version <= high);
@@ -159,7 +162,8 @@ impl Rules {
     }
 }
 
-/// The rules at a key. Keys must rise: tables are entered and left in passing.
+/// Evaluates the rules for the current key. Keys must be visited in ascending order, because the overlapping
+/// tables are tracked incrementally.
 pub(crate) struct AtKey<'r> {
     rules: &'r Rules,
     older: Sweep<'r>,
@@ -176,22 +180,23 @@ impl<'r> AtKey<'r> {
         self.newer.enter(key);
     }
 
-    /// Whether an older source may hold this pair of key and version.
+    /// Returns whether an older source may hold the key at this version.
     pub(crate) fn older_may_hold(&self, version: Version) -> bool {
         self.older.any(|span| span.holds(version))
     }
 
-    /// Whether an older source may hold the key at a higher version.
+    /// Returns whether an older source may hold the key at a higher version.
     pub(crate) fn older_may_surpass(&self, version: Version) -> bool {
         self.older.any(|span| span.largest_version > version)
     }
 
-    /// Whether a newer source may take back an entry of the key.
+    /// Returns whether a newer source may retract an entry of the key.
     pub(crate) fn newer_may_retract(&self) -> bool {
         self.rules.memory.has_retracts || self.newer.any(|span| span.has_retracts)
     }
 
-    /// Whether a tombstone that every view sees, and that hides all that the inputs hold below it, may be purged.
+    /// Returns whether a tombstone may be purged, given that every view sees it and that it shadows all lower
+    /// entries of the inputs.
     pub(crate) fn tombstone_may_go(&self, version: Version) -> bool {
         version <= self.rules.forget_upto()
             && self.rules.memory.smallest_version > version
@@ -201,9 +206,9 @@ impl<'r> AtKey<'r> {
     }
 }
 
-/// The tables that a rising key is within.
+/// Tracks the tables whose range contains the current key, as keys ascend.
 struct Sweep<'r> {
-    /// By smallest key.
+    /// The tables, sorted by smallest key.
     spans: Vec<&'r Span>,
     next: usize,
     active: Vec<&'r Span>,

@@ -1,4 +1,4 @@
-//! What compactions remember between them, and count.
+//! The state that persists between compactions, and their statistics.
 
 use super::rules::MemorySpan;
 use crate::types::{Sequence, TreeId};
@@ -8,10 +8,10 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::AcqRel, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Without a write for so long, compaction does what does not press.
+/// After this time without writes, compactions that are not urgent are run.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
 
-/// What compactions remember between them. One runs at a time.
+/// The state that persists between compactions. Only one compaction runs at a time.
 #[derive(Default)]
 pub(crate) struct Compactions {
     pub(super) state: Mutex<State>,
@@ -21,18 +21,18 @@ pub(crate) struct Compactions {
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The tree that is looked at first next time.
+    /// The index of the tree to check first next time.
     pub(super) turn: usize,
     /// See `Forgettable::baseline`.
     pub(super) baseline: HashMap<u64, u64>,
-    /// Trees that were found in order, and their shape then.
+    /// The trees that needed no compaction, and their state at that time.
     pub(super) in_order: HashMap<TreeId, Stand>,
-    /// The last sequence that was seen, and when it was new.
+    /// The last observed sequence, and the time when it was first observed.
     pub(super) last_write: (Sequence, Duration),
 }
 
 impl State {
-    /// Whether there were no writes for a while.
+    /// Returns whether there have been no writes for a while.
     pub(super) fn is_quiet(&mut self, published: Sequence, now: Duration) -> bool {
         if self.last_write.0 != published {
             self.last_write = (published, now);
@@ -50,13 +50,13 @@ pub(super) struct Counters {
     pub(super) dropped_entries: AtomicU64,
 }
 
-/// What compactions have done since the store was opened.
+/// Compaction statistics since the store was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct CompactionStats {
     /// Compactions that rewrote tables.
     pub jobs: u64,
-    /// Tables that went to another level as they were, or left unread.
+    /// Tables that were moved to another level unchanged, or dropped unread.
     pub moves: u64,
     /// Bytes of the tables read.
     pub read_bytes: u64,
@@ -79,7 +79,8 @@ impl Compactions {
     }
 }
 
-/// What the choice for a tree depends on, in short: as long as it is the same, there is nothing new to choose.
+/// A summary of the inputs to a tree's compaction choice. While it is unchanged, the choice need not be
+/// repeated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Stand {
     pub(super) tables: usize,
@@ -92,11 +93,11 @@ pub(super) struct Stand {
     pub(super) idle: bool,
 }
 
-/// How many ask for a compaction and wait for it.
+/// The number of callers that are waiting for a compaction that they requested.
 #[derive(Default)]
 pub(super) struct Hurry(pub(super) AtomicU64);
 
-/// One of them, until this is dropped.
+/// A guard that counts one waiting caller until it is dropped.
 pub(super) struct Hurried<'a>(&'a Hurry);
 
 impl Hurry {

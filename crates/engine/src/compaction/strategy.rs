@@ -1,54 +1,60 @@
-//! What to compact next: a pure choice over the tables' properties. Leveled (O'Neil et al.: *The Log-Structured Merge-Tree*, 1996; levels of
-//! disjoint tables as LevelDB made them known), with level sizes that follow the largest level, so that space stays near that of the
-//! live data whatever the tree's size.
+//! Chooses the next compaction, as a pure function of the tables' properties.
+//!
+//! The strategy is leveled compaction (O'Neil et al.: *The Log-Structured Merge-Tree*, 1996), with levels of
+//! disjoint tables as in LevelDB. Level targets are derived from the largest level, so that space usage stays
+//! close to the size of the live data at any tree size.
 
 use super::garbage::{Disposal, Forgettable};
 use crate::sst::TableMeta;
 
-/// How many levels there are, level 0 included.
+/// The number of levels, including level 0.
 pub(crate) const LEVELS: usize = crate::version::LEVELS;
 
 /// A level is this many times larger than the one above.
 const LEVEL_FACTOR: u64 = 10;
-/// Tables in level 0 from which on some are merged, however small they are: each costs every lookup a look at its filter.
+/// The number of tables in level 0 that triggers a merge however small they are, because each one costs every
+/// lookup a filter probe.
 const LEVEL_0_TABLES_MAX: usize = 8;
-/// Level 0 goes down, rather than being merged within itself, when what it meets there is at most this many times its size.
+/// Level 0 is compacted into the base level, rather than within itself, if the overlapping data there is at
+/// most this multiple of its size.
 const MEETS_FACTOR_MAX: u64 = 8;
-/// Level 0 is brought down in quiet times unless what it meets there is more than this many times its size.
+/// When the store is idle, level 0 is compacted unless the overlapping data in the base level exceeds this
+/// multiple of its size.
 const SETTLED_PART: u64 = 16;
-/// Bytes that one compaction may take of level 0, in targets of that level.
+/// The maximum input that one compaction takes from level 0, as a multiple of that level's target size.
 const LEVEL_0_TARGETS_MAX: u64 = 4;
 
-/// The sizes that a tree's levels strive for.
+/// The target sizes of a tree's levels and tables.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sizes {
-    /// Level 0 is compacted from this many bytes on; the least target of any level.
+    /// The size at which level 0 is compacted. This is also the minimum target of any level.
     pub(crate) level_0_bytes: u64,
-    /// Bytes at which an output table is closed.
+    /// The size at which an output table is closed.
     pub(crate) table_bytes: u64,
-    /// Whether there is time for what does not press: there were no writes for a while, or it was
-    /// asked for.
+    /// Whether to run compactions that are not urgent, because there have been no writes for a while or a
+    /// caller requested it.
     pub(crate) idle: bool,
 }
 
-/// The tables of a tree, by level: of level 0 the newest first, of others by key.
+/// The tables of a tree by level. Level 0 is ordered newest first, and the other levels by key.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape<'a> {
     pub(crate) levels: [Vec<&'a TableMeta>; LEVELS],
 }
 
-/// What is to be done.
+/// A compaction to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// Tables that hold nothing any more go unread; the collection floor must be at least this.
+    /// Drop tables that contain only garbage, without reading them. The GC floor must be at least `collects`.
     Drop { tables: Vec<u64>, collects: u64 },
-    /// A table goes to another level as it is.
+    /// Move a table to another level unchanged.
     Move { table: u64, to: usize },
-    /// Tables are merged into new ones of a level.
+    /// Merge tables into new tables in level `to`.
     Merge { inputs: Vec<u64>, to: usize },
 }
 
-/// The next thing to do for a tree; `None` if it is in order. `victims` are blob files that are to be emptied.
+/// Returns the next compaction for a tree, or `None` if none is needed. `victims` are the blob files that
+/// should be emptied.
 pub(crate) fn choose(
     shape: &Shape<'_>,
     sizes: &Sizes,
@@ -76,17 +82,18 @@ pub(crate) fn choose(
     }
 }
 
-/// Bytes that are above where they belong: all of level 0, and what levels hold beyond their targets.
+/// Returns the bytes that await compaction: all of level 0, and the excess of other levels over their
+/// targets.
 pub(crate) fn debt(shape: &Shape<'_>, sizes: &Sizes) -> u64 {
     let targets = Targets::of(shape, sizes);
     let beyond = |level: usize| bytes_of(&shape.levels[level]).saturating_sub(targets.bytes[level]);
     bytes_of(&shape.levels[0]) + (1..LEVELS - 1).map(beyond).sum::<u64>()
 }
 
-/// Where each level's target lies.
+/// The target size of each level.
 struct Targets {
     bytes: [u64; LEVELS],
-    /// Where level 0 goes.
+    /// The base level, into which level 0 is compacted.
     base: usize,
 }
 
@@ -100,17 +107,17 @@ impl Targets {
             bytes[base - 1] = bytes[base] / LEVEL_FACTOR;
             base -= 1;
         }
-        // What is above the base (the tree has shrunk) must not be passed by.
+        // If the tree has shrunk, levels above the base may still hold data. Level 0 must not skip them.
         let filled = (1..LEVELS).find(|&level| !shape.levels[level].is_empty()).unwrap_or(base);
         bytes[0] = sizes.level_0_bytes;
         Targets { bytes, base: base.min(filled) }
     }
 
-    /// The level that is furthest beyond its target; of level 0 the number of tables counts too.
+    /// Returns the level that most exceeds its target. For level 0, the number of tables counts too.
     fn most_pressing(&self, shape: &Shape<'_>) -> Option<usize> {
         let score = |level: usize| {
             let tables = &shape.levels[level];
-            // In thousandths, so that no floating point decides.
+            // Scores are in thousandths, to avoid floating point.
             let by_bytes = bytes_of(tables).saturating_mul(1000) / self.bytes[level].max(1);
             let by_count = if level == 0 { tables.len() * 1000 / LEVEL_0_TABLES_MAX } else { 0 };
             by_bytes.max(by_count as u64)
@@ -122,12 +129,12 @@ impl Targets {
     }
 }
 
-/// Level 0 goes to the base level, a single table unchanged if it meets nothing. Where it would meet far more than it is itself, its
-/// smallest tables are merged first.
+/// Compacts level 0 into the base level, moving a single table unchanged if it overlaps nothing. If the
+/// overlapping data is far larger than level 0, its smallest tables are merged with each other first.
 fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
     let tables = &shape.levels[0];
     let mut inputs: Vec<&TableMeta> = Vec::new();
-    // From the oldest: no table may pass by an older one.
+    // Start with the oldest table, because no table may overtake an older one.
     for table in tables.iter().rev() {
         if bytes_of(&inputs) >= sizes.level_0_bytes * LEVEL_0_TARGETS_MAX {
             break;
@@ -151,7 +158,8 @@ fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
     Choice::Merge { inputs: ids(inputs.iter().rev().copied().chain(met)), to: base }
 }
 
-/// Whether level 0 is worth bringing down though nothing presses: what is there hides what is below, and costs each lookup.
+/// Returns whether level 0 is worth compacting although it is not urgent. Its tables shadow deeper data and
+/// slow down every lookup.
 fn worth_settling(shape: &Shape<'_>, base: usize) -> bool {
     let tables = &shape.levels[0];
     let met = bytes_of(&overlapping(&shape.levels[base], tables));
@@ -167,8 +175,8 @@ fn all_of_level_0(shape: &Shape<'_>, base: usize) -> Choice {
     }
 }
 
-/// The newest tables of level 0, as far as none is larger than all newer ones together: so each entry is merged a logarithmic number of
-/// times.
+/// Returns the newest tables of level 0, stopping at one that is larger than all newer ones together. Each
+/// entry is thus merged a logarithmic number of times.
 fn youngest_run(tables: &[&TableMeta]) -> Option<Vec<u64>> {
     let mut run: Vec<&TableMeta> = Vec::new();
     for table in tables {
@@ -180,7 +188,7 @@ fn youngest_run(tables: &[&TableMeta]) -> Option<Vec<u64>> {
     (run.len() >= 2).then(|| ids(run.into_iter()))
 }
 
-/// The table of a level that meets least below, for its size.
+/// Returns the table of a level with the least overlap in the next level, relative to its size.
 fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
     let cost = |table: &&TableMeta| {
         let met = bytes_of(&overlapping(&shape.levels[level + 1], &[*table]));
@@ -189,7 +197,7 @@ fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
     shape.levels[level].iter().copied().min_by_key(cost)
 }
 
-/// One table goes a level down.
+/// Compacts one table into the next level.
 fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
     let met = overlapping(&shape.levels[level + 1], &[table]);
     if met.is_empty() {
@@ -198,10 +206,11 @@ fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
     Choice::Merge { inputs: ids([table].into_iter().chain(met)), to: level + 1 }
 }
 
-/// A table with garbage is merged with what it meets in the next level that holds some of its keys; alone, where none does.
+/// Chooses a compaction that merges a table with garbage into the next level that overlaps it, or rewrites it
+/// in place if none does.
 fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
     if level == 0 {
-        // With all that is older: its garbage hides or is hidden by what is there.
+        // Include all older tables, because the garbage shadows their entries or is shadowed by them.
         let index = shape.levels[0].iter().position(|other| other.id == table.id).unwrap_or(0);
         let inputs: Vec<_> = shape.levels[0][index..].to_vec();
         let met = overlapping(&shape.levels[base], &inputs);
@@ -210,13 +219,14 @@ fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> C
     let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
     match next {
         Some(below) if below == level + 1 => down(shape, level, table),
-        // Through the empty levels between: no entry of its keys is there.
+        // Move it through the levels in between, which have no overlapping tables.
         Some(below) => Choice::Move { table: table.id, to: below - 1 },
         None => Choice::Merge { inputs: vec![table.id], to: level },
     }
 }
 
-/// A table that points into a blob file that is to be emptied, the lowest level first: what lies there stays.
+/// Returns a table that refers to a blob file that should be emptied. Deeper levels come first, because their
+/// data is the most long-lived.
 fn points_into<'a>(shape: &Shape<'a>, victims: &[u64]) -> Option<(usize, &'a TableMeta)> {
     let points = |table: &&&TableMeta| table.blobs().iter().any(|blob| victims.contains(&blob.file));
     let level = |level: usize| shape.levels[level].iter().find(points).map(|table| (level, *table));
@@ -231,12 +241,12 @@ pub(super) fn bytes_of(tables: &[&TableMeta]) -> u64 {
     tables.iter().map(|table| table.file_bytes).sum()
 }
 
-/// Whether the key ranges of two tables have a key in common. A table without data has no range.
+/// Returns whether the key ranges of two tables overlap. A table without data has no range.
 pub(super) fn overlap(a: &TableMeta, b: &TableMeta) -> bool {
     a.properties.overlaps(&b.properties)
 }
 
-/// The tables of a level within the range from the smallest to the largest key of others.
+/// Returns the tables of `level` that overlap the combined key range of `others`.
 fn overlapping<'a>(level: &[&'a TableMeta], others: &[&TableMeta]) -> Vec<&'a TableMeta> {
     let others: Vec<_> = others.iter().map(|t| &t.properties).filter(|p| p.entries > 0).collect();
     let smallest = others.iter().map(|p| &p.smallest_key).min();

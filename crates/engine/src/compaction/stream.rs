@@ -1,8 +1,9 @@
-//! The judgement of a compaction: from the inputs' entries in order to those that must stay. It reads and writes nothing, so that it is
-//! tested against a model of what every view sees.
+//! The filter of a compaction, which takes the sorted input entries and yields those that must be kept. It
+//! does no I/O, so it can be tested against a model of what every view sees.
 //!
-//! Entries of a key and version come from the newest source to the oldest. *Views* are the sequences that someone may read at; an entry
-//! belongs to the *stripe* of views that see it and not the next newer one of its pair.
+//! A *pair* is a key and a version; its entries arrive from the newest source to the oldest. *Views* are the
+//! sequences that readers may use. An entry's *stripe* is the set of views that see it and do not see the
+//! next newer entry of its pair.
 
 use super::purge::Sweep;
 use super::rules::{AtKey, Rules};
@@ -11,28 +12,28 @@ use crate::mutations::{Mutation, is_mutated};
 use crate::types::{InternalEntry, Kind, Sequence, Space, Version};
 use bytes::Bytes;
 
-/// An entry that stays.
+/// An entry that is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kept {
     pub(crate) entry: InternalEntry,
-    /// Whether its sequence is still needed.
+    /// Whether the entry's sequence is still needed.
     pub(crate) keep_sequence: bool,
 }
 
-/// What was dropped that others must know of.
+/// A summary of the dropped entries, for the caller.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Dropped {
-    /// Entries of all kinds.
+    /// The number of dropped entries of all kinds.
     pub(crate) entries: u64,
     /// The highest version of a tombstone, clear or purge marker that was purged.
     pub(crate) tombstone: Option<Version>,
-    /// Clears that are no more, by version and sequence.
+    /// The version and sequence of each dropped clear.
     pub(crate) clears: Vec<(Version, Sequence)>,
-    /// Keys whose newest entry has expired, with its version, until someone takes them.
+    /// The keys whose newest entry has expired, with its version, until the caller takes them.
     pub(crate) expired: Vec<(Bytes, Version)>,
 }
 
-/// The stream of one space.
+/// The filter for one key space.
 pub(crate) struct Stream<'r> {
     rules: &'r Rules,
     space: Space,
@@ -40,17 +41,19 @@ pub(crate) struct Stream<'r> {
     clear: Option<(Version, Sequence)>,
     purges: Sweep<'r>,
     key: Option<Bytes>,
-    /// Versions of the key below this one were declared garbage.
+    /// Versions of the current key below this are covered by a purge marker.
     garbage_below: Version,
-    /// For each view, and at the end the newest state, whether it sees an entry of the key that hides all lower ones.
+    /// For each view, and finally for the newest state, whether it sees an entry of the key that shadows all
+    /// lower versions.
     covered: Vec<bool>,
-    /// The same once the current pair is decided.
+    /// The value of `covered` after the current pair is processed.
     covered_next: Vec<bool>,
-    /// Entries of the current key and version that differ for some view, the newest first, each with its stripe's first view.
+    /// The entries of the current pair that some view distinguishes, newest first, each with the first view
+    /// of its stripe.
     pair: Vec<(usize, InternalEntry)>,
     clears: Vec<InternalEntry>,
     dropped: Dropped,
-    /// Whether no entry of the key has been decided yet: this pair is the newest.
+    /// Whether the current pair is the newest of its key that was not retracted.
     is_newest: bool,
     /// Whether an entry of the pair has expired.
     has_expired: bool,
@@ -76,7 +79,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Takes the next entry; what is decided is appended to `out`.
+    /// Processes the next entry, and appends the entries that are now known to be kept to `out`.
     pub(crate) fn offer(&mut self, entry: InternalEntry, out: &mut Vec<Kept>) {
         if self.space == Space::Clears {
             self.clears.push(entry);
@@ -96,19 +99,20 @@ impl<'r> Stream<'r> {
         self.take(entry);
     }
 
-    /// The keys that were found expired, to be taken out.
+    /// Returns the expired keys found so far, for the caller to drain.
     pub(crate) fn expired(&mut self) -> &mut Vec<(Bytes, Version)> {
         &mut self.dropped.expired
     }
 
-    /// Decides what is left.
+    /// Processes the remaining entries.
     pub(crate) fn finish(mut self, out: &mut Vec<Kept>) -> Dropped {
         self.close_pair(out);
         self.decide_clears(out);
         self.dropped
     }
 
-    /// Adds an entry to its pair unless a newer one is before it for every view that sees it.
+    /// Adds an entry to its pair, unless it is garbage or a newer entry supersedes it in every view that sees
+    /// it.
     fn take(&mut self, mut entry: InternalEntry) {
         let under_clear = self.clear.is_some_and(|(version, batch)| {
             entry.version < version || entry.version == version && entry.sequence < batch
@@ -123,7 +127,7 @@ impl<'r> Stream<'r> {
         }
         let expired = entry.expires_at.is_some_and(|at| at <= self.rules.expiry_floor);
         if expired && matches!(entry.kind, Kind::Value | Kind::BlobPointer) {
-            // The same on every replica, whenever each of them compacts: the version stays.
+            // Keep the version, so that the result is the same on every replica, whenever it compacts.
             entry.kind = Kind::Tombstone;
             entry.expires_at = None;
             entry.payload = Bytes::new();
@@ -151,13 +155,13 @@ impl<'r> Stream<'r> {
         for (stripe, mut entry) in self.pair.drain(..) {
             entry.late &= surpassed && !is_mutated(Mutation::LateBitCleared);
             let keep_sequence =
-                // The position of a note says nothing about its age.
+                // Notes keep their sequence, because a note's position does not indicate its age.
                 stripe > 0 || self.space == Space::Notes || self.rules.stands_with_clear(&entry);
             out.push(Kept { entry, keep_sequence });
         }
     }
 
-    /// Notes the pair if it is the newest of its key, and has expired.
+    /// Records the pair if it is the newest of its key and has expired.
     fn note_expired(&mut self, version: Version) {
         let has_expired = std::mem::take(&mut self.has_expired);
         if has_expired && self.is_newest {
@@ -166,7 +170,7 @@ impl<'r> Stream<'r> {
         self.is_newest &= self.pair.iter().all(|(_, entry)| entry.kind == Kind::Retract);
     }
 
-    /// Notes what each view sees, once it sees this pair too.
+    /// Computes `covered_next`: the views for which lower versions are shadowed once this pair is included.
     fn cover(&mut self, version: Version) {
         let covered = &mut self.covered_next;
         covered.clone_from(&self.covered);
@@ -181,7 +185,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops what a higher version hides from every view. Markers stay: another rule is theirs.
+    /// Drops entries that a higher version shadows in every view. Retract markers are handled separately.
     fn drop_covered(&mut self) {
         let mut end = self.covered.len();
         let covered = &self.covered;
@@ -192,7 +196,8 @@ impl<'r> Stream<'r> {
         });
     }
 
-    /// Drops retract markers that hide nothing: the pair has no older entry here, and no older source can hold one.
+    /// Drops retract markers that have no target: the pair has no older entry here, and no older source can
+    /// hold one.
     fn drop_markers(&mut self) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let older = match self.space {
@@ -205,7 +210,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops a tombstone that hides nothing, for no view.
+    /// Drops a tombstone that shadows nothing in any view.
     fn drop_tombstone(&mut self, version: Version) {
         if let [(0, entry)] = &self.pair[..]
             && entry.kind == Kind::Tombstone
@@ -217,7 +222,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops a purge marker when nothing is left that it covers, for no view.
+    /// Drops a purge marker that no longer covers anything in any view.
     fn drop_purge_marker(&mut self, version: Version) {
         if let [(0, entry)] = &self.pair[..]
             && entry.kind != Kind::Retract
@@ -232,7 +237,8 @@ impl<'r> Stream<'r> {
         self.dropped.tombstone = self.dropped.tombstone.max(Some(version));
     }
 
-    /// Clears are few: they are judged together, by what is known of all clears of the tree.
+    /// Decides which clears to keep. There are few, so they are processed together, using the list of all
+    /// clears of the tree.
     fn decide_clears(&mut self, out: &mut Vec<Kept>) {
         let entries = std::mem::take(&mut self.clears);
         let (clears, markers): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.kind == Kind::Clear);
@@ -245,7 +251,7 @@ impl<'r> Stream<'r> {
                 kept.push(clear);
             }
         }
-        // A marker goes with the last clear that it takes back.
+        // A retract marker is dropped with the last clear that it retracts.
         let rules = self.rules;
         let stands = |marker: &InternalEntry| {
             let target = |cleared: &Cleared| {
@@ -271,7 +277,7 @@ impl<'r> Stream<'r> {
             return true;
         }
         if let Some(retracted) = retracted {
-            // Taken back before anyone could see it.
+            // Drop the clear if it was retracted before any view could see it.
             return self.rules.stripe(retracted) == stripe;
         }
         let Some((settled, _)) = self.clear else { return false };

@@ -1,6 +1,5 @@
-//! Compactions keep to the rate that the settings give the background. They wait between pieces of
-//! their work, in the background's own thread. Meanwhile only other compactions could wait for
-//! them, so there is no waiting while a caller waits for a compaction.
+//! Limits compactions to the configured background I/O rate. They sleep between steps, on the compaction
+//! thread. That can only delay other compactions, so they do not sleep while a caller is waiting for one.
 
 use crate::error::{Error, Result};
 use crate::store::Shared;
@@ -9,15 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
-/// What is owed for less than this is left to the next time.
+/// Shorter waits are deferred to the next check.
 const WAIT_MIN: Duration = Duration::from_millis(2);
-/// After so long it is looked again whether there is still a reason to wait.
+/// The interval at which a waiting compaction checks whether it still has to wait.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// Gets the entries read since the last time, and the bytes written in all.
+/// A callback that receives the number of entries read since its last call and the total bytes written.
 pub(super) type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> Result<()>;
 
-/// Charges a compaction as it continues: what it read, as a part of its inputs, and what it wrote.
+/// Charges a running compaction for the bytes that it has read, estimated as a fraction of its inputs, and
+/// written.
 pub(super) struct Throttle<'a> {
     shared: &'a Shared,
     input_bytes: u64,
@@ -47,7 +47,8 @@ impl<'a> Throttle<'a> {
 }
 
 impl Shared {
-    /// Whether a compaction may begin, as far as the rate goes. With threads of its own the store waits until it may.
+    /// Returns whether the rate limit allows a compaction to start. With background threads, waits until it
+    /// does.
     pub(super) fn may_compact_now(&self) -> Result<bool> {
         if self.settings.background_threads {
             self.wait_for_rate()?;
@@ -55,7 +56,7 @@ impl Shared {
         Ok(self.owed().is_zero())
     }
 
-    /// How long to wait: not at all if a caller waits for compaction, or soon would.
+    /// Returns the time to wait, which is zero if a caller is waiting for compaction or soon would be.
     fn owed(&self) -> Duration {
         let now = self.parts.clock.monotonic();
         if self.stall.presses() || self.compactions.hurry.0.load(Acquire) > 0 {

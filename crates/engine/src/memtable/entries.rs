@@ -1,5 +1,6 @@
-//! An append-only list of entries: one writer, many readers, no entry ever moves. The first pieces double in size, so that a small memtable
-//! stays small; later ones are alike, so that a large one has no more to spare than one of them.
+//! An append-only list of entries for one writer and many readers. Entries never move. The first chunks
+//! ("pieces") double in size, so that a small memtable stays small. Later ones have a fixed size, so that a
+//! large memtable wastes at most one piece.
 
 use crate::prefetch::{prefetch, prefetch_all};
 use crate::sst::Head;
@@ -12,22 +13,23 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// Entries of the first piece; each later one holds as many as all before it, and this many more.
+/// The number of entries in the first piece. Each further small piece is twice as large as the previous one.
 const FIRST_PIECE_ENTRIES: usize = 16;
-/// How many pieces double.
+/// The number of pieces that double in size.
 const SMALL_PIECES: usize = 8;
 const SMALL_ENTRIES: usize = FIRST_PIECE_ENTRIES * ((1 << SMALL_PIECES) - 1);
 const LARGE_PIECE_ENTRIES: usize = 4096;
-/// Large pieces are on shelves, each with space for twice as many as the one before: enough for 2^32 entries.
+/// The number of arrays ("shelves") of large pieces. Each is twice as large as the previous one, which is
+/// enough for 2^32 entries.
 const SHELVES: usize = 21;
-/// Stands for "no entry" where an entry names the next one.
+/// The value of `next` for the last entry of a list.
 const NONE: u32 = u32::MAX;
 
-/// An entry for a reader to keep.
+/// An entry that a reader can keep independently of the memtable.
 #[derive(Debug, Clone)]
 pub(crate) struct MemtableEntry {
     pub(crate) head: Head,
-    /// Key and payload follow one another.
+    /// The key followed by the payload.
     pub(super) bytes: Bytes,
     pub(super) key_len: usize,
 }
@@ -46,7 +48,7 @@ impl MemtableEntry {
     }
 }
 
-/// An entry: key and payload follow one another in `bytes`.
+/// A stored entry. `bytes` holds the key followed by the payload.
 pub(super) struct Entry {
     bytes: Bytes,
     key_len: u16,
@@ -70,7 +72,7 @@ impl Entry {
         self.bytes.get(..usize::from(self.key_len)).unwrap_or_default()
     }
 
-    /// Begins to load key and payload, of a long one the beginning.
+    /// Prefetches the key and payload, or their start if they are long.
     pub(super) fn prefetch(&self) {
         prefetch_all(&self.bytes);
     }
@@ -92,7 +94,7 @@ impl Entry {
         Head { version, sequence, kind, late, expires_at, tag }
     }
 
-    /// By key, then from the highest version down, then from the last sequence down.
+    /// Compares by ascending key, then descending version, then descending sequence.
     pub(super) fn internal_order(&self, other: &Entry) -> Ordering {
         let newest_first = || (other.version, other.sequence).cmp(&(self.version, self.sequence));
         self.key().cmp(other.key()).then_with(newest_first)
@@ -116,7 +118,7 @@ pub(super) struct Entries {
     len: AtomicU32,
 }
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
     Small { piece: usize, at: usize },
@@ -141,20 +143,21 @@ fn fresh_piece(entries: usize, taken: &mut u64) -> Piece {
 }
 
 impl Entries {
-    /// Brings entries into the processor's caches, then their keys. Neighbours in order lie anywhere in memory: only so do the waits for them overlap.
+    /// Prefetches entries, then their keys. Entries that are adjacent in key order are scattered in memory,
+    /// and batching lets their cache misses overlap.
     pub(super) fn load_early(&self, indexes: impl Iterator<Item = u32> + Clone) {
         indexes.clone().for_each(|index| self.prefetch(index));
         indexes.filter_map(|index| self.get(index)?.bytes.first()).for_each(prefetch);
     }
 
-    /// Begins to load an entry.
+    /// Prefetches an entry.
     #[inline]
     pub(super) fn prefetch(&self, index: u32) {
-        // The next one begins where it ends, which is in another cache line.
+        // Prefetching the next slot as well covers the end of this entry, which is in another cache line.
         self.slots_from(index).unwrap_or_default().iter().take(2).for_each(prefetch);
     }
 
-    /// Entries that can be looked at.
+    /// Returns the number of entries that readers can access.
     pub(super) fn len(&self) -> u32 {
         self.len.load(Acquire)
     }
@@ -164,7 +167,7 @@ impl Entries {
         self.slots_from(index)?.first()?.get()
     }
 
-    /// The slot of an entry, and those behind it in its piece.
+    /// Returns the slot of an entry and the following slots of its piece.
     #[inline]
     fn slots_from(&self, index: u32) -> Option<&[OnceLock<Entry>]> {
         match position(index) {
@@ -173,7 +176,8 @@ impl Entries {
         }
     }
 
-    /// Adds an entry; answers its place and the memory newly taken. One thread at a time.
+    /// Appends an entry. Returns its index and the newly allocated bytes. Only one thread may call this at a
+    /// time.
     pub(super) fn push(&self, entry: Entry) -> (u32, u64) {
         let index = self.len.load(Relaxed);
         let mut taken = 0;
@@ -186,7 +190,7 @@ impl Entries {
         (index, taken)
     }
 
-    /// The slot of an entry that is to come.
+    /// Returns the slot for a new entry, allocating its piece if necessary.
     fn slot(&self, index: u32, taken: &mut u64) -> Option<&OnceLock<Entry>> {
         match position(index) {
             Place::Small { piece, at } => {

@@ -1,17 +1,17 @@
-//! How many entries of a memtable there are by the first byte of their keys. One writer, many readers.
+//! Counts the entries of a memtable by the first byte of their keys. Supports one writer and many readers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// Bytes that are told apart: as in a table, but in no order.
+/// The maximum number of distinct first bytes. The limit is that of a table, but here the bytes are unsorted.
 const TOLD_APART_MAX: usize = 16;
-/// Above these bits is the byte, plus one.
+/// The width of the count. The bits above it hold the first byte plus one.
 const COUNT_BITS: u32 = 48;
 
 #[derive(Default)]
 pub(super) struct FirstBytes {
-    /// Each with its count; 0: not used yet.
+    /// The first bytes with their counts. 0 is an unused slot.
     counts: [AtomicU64; TOLD_APART_MAX],
-    /// There are more.
+    /// Whether there are more distinct first bytes than slots.
     overflows: AtomicBool,
 }
 
@@ -30,7 +30,7 @@ impl FirstBytes {
         self.overflows.store(true, Relaxed);
     }
 
-    /// How many entries have a key that begins with this byte; `None` if that is not known.
+    /// Returns the number of entries whose key begins with this byte, or `None` if it is unknown.
     pub(super) fn of(&self, first: u8) -> Option<u64> {
         let mut values = self.counts.iter().map(|count| count.load(Relaxed));
         let found = values.find(|value| value >> COUNT_BITS == u64::from(first) + 1);

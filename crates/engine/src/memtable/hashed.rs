@@ -1,5 +1,6 @@
-//! The memtable: an append-only list of entries, a hash of key → the key's entries, and order on demand. A write costs a copy and a hash
-//! slot; a lookup a hash and a comparison; only scans and the flush pay for order.
+//! The memtable implementation: an append-only list of entries, a hash index from each key to its entries,
+//! and a sort order that is built on demand. A write costs a copy and a hash slot, and a lookup costs a hash
+//! and a comparison. Only scans and flushes pay for sorting.
 
 use super::entries::{Entries, Entry};
 use super::first_bytes::FirstBytes;
@@ -18,12 +19,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// Keys and values are copied into pieces of memory, each a quarter of what there is already, within these bounds.
+/// Keys and values are copied into arena chunks. Each new chunk is a quarter of the arena's size, within
+/// these bounds.
 const ARENA_BYTES_MIN: usize = 1 << 10;
 const ARENA_BYTES_MAX: usize = 256 << 10;
-/// A value of more than this gets memory of its own.
+/// Larger values get their own allocation.
 const ARENA_VALUE_BYTES_MAX: usize = 32 << 10;
-/// What a note or clear takes beside its payload.
+/// The memory of a note or clear, excluding its payload.
 const SIDE_ENTRY_BYTES: u64 = 96;
 
 #[derive(Default)]
@@ -49,19 +51,19 @@ pub(crate) struct Hashed {
     crossed: AtomicU64,
 }
 
-/// By version and sequence, both downwards.
+/// Entries ordered by descending version, then descending sequence.
 type SideMap = BTreeMap<(u64, u64), (Head, Bytes)>;
 
 fn side_key(version: Version, sequence: Sequence) -> (u64, u64) {
     (!version, !sequence)
 }
 
-/// Adds to a number that one thread at a time changes: an atomic addition would cost several times as much.
+/// Adds to a counter that has only one writer at a time. An atomic addition would cost several times as much.
 fn add(number: &AtomicU64, more: u64) {
     number.store(number.load(Relaxed) + more, Relaxed);
 }
 
-/// As [`add`], to the larger of both.
+/// Like [`add`], but stores the maximum of both values.
 fn raise(number: &AtomicU64, to: u64) {
     if to > number.load(Relaxed) {
         number.store(to, Relaxed);
@@ -75,7 +77,7 @@ struct Arena {
 }
 
 impl Arena {
-    /// Key and payload, one behind the other, and the memory newly taken.
+    /// Copies the key followed by the payload. Returns the copy and the newly allocated bytes.
     fn keep(&mut self, key: &[u8], payload: &[u8]) -> (Bytes, u64) {
         let len = key.len() + payload.len();
         if len > ARENA_VALUE_BYTES_MAX {
@@ -93,7 +95,8 @@ impl Arena {
         }
         self.piece.extend_from_slice(key);
         self.piece.extend_from_slice(payload);
-        // The next write is expected to be as long. It would wait for this memory at its first lock.
+        // Prefetch for the next write, assuming the same length. It would otherwise stall on this memory at
+        // its first lock.
         let next = self.piece.spare_capacity_mut();
         prefetch_all(next.get(..len).unwrap_or(next));
         (self.piece.split().freeze(), taken)
@@ -111,8 +114,8 @@ impl Hashed {
         let (slot, indexed) = self.index.slot(hash);
         let mut before = None;
         let mut behind = slot.as_ref().and_then(Slot::first);
-        // The place in the list: behind all higher versions. The new entry has the highest sequence of all. Nearly always it has the highest
-        // version as well, and no other entry need be looked at.
+        // Insert after all higher versions; the new entry always has the highest sequence. It nearly always
+        // has the highest version too, and then no other entry needs to be read.
         if head.version < self.highest_version.load(Relaxed) {
             while let Some(other) = behind
                 .and_then(|index| self.entries.get(index))
@@ -268,7 +271,7 @@ impl Memtable for Hashed {
     }
 
     fn note_crossed(&self, entries: u64) {
-        // The others were in tables, which no flush changes.
+        // Any entries beyond the size of the memtable were in tables, where a flush would not help.
         self.crossed.fetch_add(entries.min(self.entries.len().into()), Relaxed);
     }
 

@@ -1,8 +1,8 @@
-//! A hash of key → the first entry of the key's list. One writer, many readers; parts grow apart from each other, so that no single write pays
-//! for all of it.
+//! A hash index from a key to the first entry of its list, for one writer and many readers. Its partitions
+//! grow independently, so that no single write pays for rehashing all of it.
 //!
-//! Keys that agree in 38 bits of their hashes share a list, so that a write need not look at any entry to find its own: waiting for memory would
-//! be most of what it costs. Lookups compare the keys.
+//! Keys whose hashes agree in 38 bits share a list. A write therefore finds its list without reading any
+//! entry, which avoids the cache miss that would dominate its cost. Lookups compare the keys.
 
 use crate::prefetch::prefetch;
 use std::sync::OnceLock;
@@ -12,20 +12,21 @@ use std::sync::atomic::{
 };
 
 const PARTS: usize = 64;
-/// Slots of a part's first table; each later one has twice as many.
+/// The number of slots in a partition's first table. Each later table has twice as many.
 const FIRST_SLOTS: usize = 8;
-/// Enough for all entries that there can be, were they all in one part.
+/// The maximum number of tables per partition, which suffices even if all entries are in one partition.
 const TABLES: usize = 31;
 
 /// Open addressing over slots of `hash bits (32) · entry + 1 (32)`; 0 is empty. Nothing is ever removed.
 type Table = Box<[AtomicU64]>;
 
 pub(super) struct Index {
-    /// Of each size the tables of all parts. Former ones stay: readers may be in them.
+    /// The tables, indexed by size and then by partition. Old tables are kept, because readers may still use
+    /// them.
     tables: [OnceLock<Box<[OnceLock<Table>; PARTS]>>; TABLES],
-    /// How many tables each part has had. The last one counts.
+    /// The number of tables that each partition has had. The last one is current.
     sizes: [AtomicU8; PARTS],
-    /// Used slots of each part; the writer's alone.
+    /// The number of used slots in each partition. Only the writer accesses this.
     used: [AtomicU32; PARTS],
 }
 
@@ -39,7 +40,7 @@ impl Default for Index {
     }
 }
 
-/// Where the first entry of a list is named.
+/// The slot that refers to the first entry of a list.
 pub(super) struct Slot<'i> {
     slot: &'i AtomicU64,
     bits: u32,
@@ -63,7 +64,7 @@ fn part_and_bits(hash: u64) -> (usize, u32) {
     ((hash >> 32) as usize % PARTS, hash as u32)
 }
 
-/// The slot with these bits, or the empty one where they would be, and its content.
+/// Returns the slot with these hash bits, or the empty slot where they belong, and its content.
 fn probe(table: &[AtomicU64], bits: u32) -> Option<(&AtomicU64, u64)> {
     let mask = table.len().wrapping_sub(1);
     let start = bits as usize & mask;
@@ -83,13 +84,13 @@ impl Index {
         self.tables.get(last)?.get()?.get(part)?.get()
     }
 
-    /// The first entry of the list in which a key with this hash would be.
+    /// Returns the first entry of the list for this hash.
     pub(super) fn first(&self, hash: u64) -> Option<u32> {
         let (part, bits) = part_and_bits(hash);
         entry_in(probe(self.table(part)?, bits)?.1)
     }
 
-    /// Begins to load the slot that a write of the key begins with.
+    /// Prefetches the first slot that a write of the key probes.
     pub(super) fn prefetch(&self, hash: u64) {
         self.first_slot(hash).into_iter().for_each(prefetch);
     }
@@ -99,12 +100,13 @@ impl Index {
         self.table(part).and_then(|table| table.get(bits as usize & table.len().wrapping_sub(1)))
     }
 
-    /// The slot of the key's list, to be filled, and the memory newly taken. One thread at a time.
+    /// Returns the slot for the key's list, which the caller must fill, and the newly allocated bytes. Only
+    /// one thread may call this at a time.
     pub(super) fn slot(&self, hash: u64) -> (Option<Slot<'_>>, u64) {
         let (part, bits) = part_and_bits(hash);
         let Some(used) = self.used.get(part) else { return (None, 0) };
         let (slots, mut taken) = (self.table(part).map_or(0, |table| table.len()), 0);
-        // At most three quarters full: probes stay short.
+        // Keep the table at most three quarters full, so that probes stay short.
         if (used.load(Relaxed) as usize + 1) * 4 > slots * 3 {
             taken = self.grow(part).unwrap_or(0);
         }
@@ -116,7 +118,7 @@ impl Index {
         (slot, taken)
     }
 
-    /// Gives a part its next table; answers the memory that it takes.
+    /// Rehashes a partition into a larger table. Returns the size of that table in bytes.
     fn grow(&self, part: usize) -> Option<u64> {
         let size = self.sizes.get(part)?;
         let next = size.load(Relaxed);

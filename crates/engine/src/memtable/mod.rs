@@ -1,5 +1,5 @@
-//! The newest entries of a tree, in memory. One writer at a time (the holder of the store's write
-//! lock), any number of readers.
+//! Memtables, which hold the newest entries of a tree in memory. They support one writer at a time, the
+//! holder of the store's writer lock, and any number of readers.
 
 mod entries;
 mod first_bytes;
@@ -25,49 +25,55 @@ use crate::types::{Sequence, Space, Version};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// A flush counts as much as passing so many entries, for its files, its syncs and the compactions that follow, and so many more for each of its entries.
+/// The cost of a flush, measured in entries that a scan skips. This fixed part covers its files, its syncs
+/// and the resulting compactions; `FLUSH_COST_EACH` is added for each flushed entry.
 const FLUSH_COST_ENTRIES: u64 = 1 << 18;
 const FLUSH_COST_EACH: u64 = 4;
 
-/// Is shown entries, the payload on demand; says whether to continue.
+/// A callback that receives an entry, with its payload on demand, and returns whether to continue.
 pub(crate) type Visit<'a> = dyn FnMut(&Head, &dyn Fn() -> Bytes) -> Result<ControlFlow<()>> + 'a;
 
-/// As [`Visit`], of several keys.
+/// Like [`Visit`], but also receives the key.
 pub(crate) type Each<'e> = &'e mut dyn FnMut(&Head, &[u8], &dyn Fn() -> Result<Bytes>) -> ControlFlow<()>;
 
-/// What every memtable does. Entries are never changed or removed; no `(key, version, sequence)` comes twice.
+/// The interface of a memtable. Entries are never changed or removed, and each `(key, version, sequence)` is
+/// unique.
 pub(crate) trait Memtable: Send + Sync {
-    /// Adds an entry and answers the memory that it takes. Called by one thread at a time.
-    /// `hash` is the [`key_hash`](crate::checksum::key_hash) of the key.
+    /// Adds an entry and returns the newly allocated bytes. Only one thread may call this at a time. `hash`
+    /// is the [`key_hash`](crate::checksum::key_hash) of the key.
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64;
 
-    /// Begins to load what a lookup or an insertion of a key with this hash begins with.
+    /// Prefetches the index slot for a lookup or insertion of a key with this hash.
     fn prefetch(&self, hash: u64);
 
-    /// Waits for that, and begins to load the newest entry of the key. Answers whether there may be one.
+    /// Reads the index slot and prefetches the newest entry of the key. Returns whether there may be one.
     fn prefetch_entry(&self, hash: u64) -> bool;
 
-    /// Waits for the entry, and begins to load its key and payload.
+    /// Reads the entry and prefetches its key and payload.
     fn prefetch_content(&self, hash: u64);
 
-    /// Shows the entries of `key` with a version at or below `at`, in internal order, until `each`
-    /// ends it.
+    /// Passes the entries of `key` with a version at or below `at` to `visit`, in internal order, until it
+    /// breaks.
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()>;
 
-    /// The entries of the data space that have these keys now, in internal order or backwards: [`Memtable::next`] takes them one by one. Entries that
-    /// came since the last scan are brought into order first: with [`Access::Cached`] only if that takes little time, and `None` otherwise.
+    /// Returns a cursor over the current data entries in a key range, in internal order or backwards.
+    /// [`Memtable::next`] advances it. Entries added since the last scan are sorted first. With
+    /// [`Access::Cached`], returns `None` if that would take long.
     fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<Stretch>;
 
-    /// All entries of the data space in internal order, but for most of those that another one hides. For a memtable that is sealed.
+    /// Returns all data entries in internal order, except most of those that are shadowed. The memtable must
+    /// be sealed.
     fn survivors(&self, hides: Hides<'_>) -> Stretch;
 
-    /// The next entry of a stretch of this memtable.
+    /// Returns the next entry of a stretch of this memtable.
     fn next(&self, stretch: &mut Stretch) -> Option<MemtableEntry>;
 
-    /// Shows the next entries of a stretch of this memtable, until `each` breaks: that one is answered, and is behind the stretch.
+    /// Passes the next entries of a stretch of this memtable to `each`, until it breaks. Returns the entry at
+    /// which it broke; the stretch continues after that entry.
     fn run(&self, stretch: &mut Stretch, each: Each<'_>) -> Option<MemtableEntry>;
 
-    /// Up to `limit` notes or clears, in internal order or backwards: those behind this version and sequence, or the first ones.
+    /// Returns up to `limit` notes or clears, in internal order or backwards. Starts after the version and
+    /// sequence in `behind`, or at the beginning.
     fn side_entries(
         &self,
         space: Space,
@@ -76,27 +82,27 @@ pub(crate) trait Memtable: Send + Sync {
         limit: usize,
     ) -> Vec<MemtableEntry>;
 
-    /// Adds every so manieth key, in no order.
+    /// Appends every `step`-th key to `keys`, unsorted.
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>);
 
-    /// How many entries have a key that begins with this byte; `None` if that is not known.
+    /// Returns the number of entries whose key begins with this byte, or `None` if it is unknown.
     fn entries_with(&self, first: u8) -> Option<u64>;
 
-    /// A scan has passed so many entries in vain: deleted ones, or older versions.
+    /// Records that a scan has skipped this many deleted entries or old versions.
     fn note_crossed(&self, entries: u64);
 
-    /// What it is worth.
+    /// Returns the memtable's statistics.
     fn summary(&self) -> Summary;
 }
 
-/// A memtable's size and extremes.
+/// The size of a memtable and its ranges of sequences and versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Summary {
-    /// Memory taken, about.
+    /// The approximate memory usage in bytes.
     pub(crate) bytes: u64,
     /// Entries in all spaces.
     pub(crate) entries: u64,
-    /// The first and the last sequence inside; 0 when empty.
+    /// The first and the last sequence in the memtable, or 0 if it is empty.
     pub(crate) first_sequence: Sequence,
     pub(crate) last_sequence: Sequence,
     /// The highest version of a value or tombstone of the data space.
@@ -105,14 +111,15 @@ pub(crate) struct Summary {
     pub(crate) smallest_version: Version,
     /// Whether the data space holds retract markers.
     pub(crate) has_retracts: bool,
-    /// Whether it holds tombstones.
+    /// Whether the data space holds tombstones.
     pub(crate) has_tombstones: bool,
-    /// Entries that scans have passed in vain.
+    /// The number of dead entries that scans have skipped.
     pub(crate) crossed: u64,
 }
 
 impl Summary {
-    /// Whether scans have lost more time to its garbage than a flush takes, which leaves the older versions out and lets compaction at the tombstones.
+    /// Returns whether scans have spent more time skipping garbage than a flush would take. A flush drops old
+    /// versions and lets compaction remove the tombstones.
     pub(crate) fn is_cluttered(&self) -> bool {
         self.crossed >= FLUSH_COST_ENTRIES + self.entries * FLUSH_COST_EACH
     }

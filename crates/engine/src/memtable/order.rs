@@ -1,4 +1,5 @@
-//! Order on demand: a scan brings the entries of its sections that came since the last one into their places among the others.
+//! Sorts a memtable on demand. A scan inserts the new entries of the sections that it touches into the sorted
+//! order.
 
 use super::entries::Entries;
 use super::pieces::Pieces;
@@ -15,18 +16,18 @@ use std::sync::atomic::{
 };
 use std::time::Duration;
 
-/// What a scan that must not wait brings into order itself: that takes about two milliseconds at most.
+/// The maximum number of entries that a non-blocking scan sorts. This takes at most about two milliseconds.
 const BRIEF_ENTRIES: usize = 2048;
-/// In as much time it finds the sections of so many.
+/// The maximum number of entries that a non-blocking scan assigns to sections, which takes about as long.
 const BRIEF_SEEN_ENTRIES: u32 = 32_768;
-/// Another scan may do so at the same moment.
+/// How long a non-blocking scan waits for a lock that another scan holds.
 const BRIEF_WAIT: Duration = Duration::from_millis(1);
-/// Other scans read between so many entries.
+/// The number of entries inserted per acquisition of the write lock, so that other scans can read in between.
 const AT_ONCE_ENTRIES: usize = 64;
-/// From this share of the entries on, all are put together anew.
+/// The order is rebuilt from scratch if the new entries exceed the sorted ones divided by this number.
 const MANY: usize = 16;
 
-/// All keys between two.
+/// A range of keys.
 pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);
 
 #[derive(Default)]
@@ -34,11 +35,11 @@ pub(super) struct Order {
     pub(super) rule: Option<KeySections>,
     pieces: RwLock<Pieces>,
     unplaced: Mutex<Unplaced>,
-    /// Entries below are in their places, of all sections.
+    /// All entries below this index are sorted, in every section.
     covered: AtomicU32,
-    /// How often the pieces changed: places in them hold as long as this stays the same.
+    /// The number of changes to `pieces`. Positions in it stay valid while this is unchanged.
     changes: AtomicU64,
-    /// Held while entries are brought into order; with the number of those that are.
+    /// Held while entries are being sorted. Contains the number of sorted entries.
     growing: Mutex<usize>,
 }
 
@@ -51,7 +52,8 @@ impl Order {
         Order { rule, ..Order::default() }
     }
 
-    /// Brings the entries with these keys into order, and answers how many entries of any key there were; `None` if that takes longer than allowed.
+    /// Sorts the entries in this key range and returns the total number of entries in the memtable. Returns
+    /// `None` if that would take longer than `access` allows.
     pub(super) fn cover(&self, entries: &Entries, keys: &Keys, access: Access) -> Option<u32> {
         let len = entries.len();
         if self.covered.load(Acquire) >= len {
@@ -72,7 +74,8 @@ impl Order {
         if is_brief && self.unplaced.lock().exceeds(&sections, BRIEF_ENTRIES) {
             return None;
         }
-        // Sections that are scanned all the time have few entries. These come first, so that their scans need not wait while a long scan sorts the rest.
+        // Frequently scanned sections have few unsorted entries. Sort them first, so that their scans do not
+        // wait while a long scan sorts the rest.
         let rounds: &[usize] = if is_brief { &[usize::MAX] } else { &[BRIEF_ENTRIES, usize::MAX] };
         for &most in rounds {
             let taken = self.unplaced.lock().of(&sections, most);
@@ -95,7 +98,8 @@ impl Order {
         low..=of(high, Section::MAX).max(low)
     }
 
-    /// Brings entries into their places among so many others, and answers their number.
+    /// Inserts entries into the order, which already has `others` entries. Returns the number of inserted
+    /// entries.
     fn place(&self, entries: &Entries, taken: &Taken, others: usize) -> usize {
         let fresh = sort(entries, taken.iter().map(|(_, section)| &section[..]));
         if fresh.len() > others / MANY {
@@ -116,7 +120,7 @@ impl Order {
         pieces
     }
 
-    /// The entries in order, and how often that changed. To be held briefly.
+    /// Returns the sorted entries and their change count. Hold the guard only briefly.
     pub(super) fn read(&self) -> (RwLockReadGuard<'_, Pieces>, u64) {
         let pieces = self.pieces.read();
         (pieces, self.changes.load(Relaxed))
@@ -141,7 +145,8 @@ mod tests {
         (Bound::Included(low.into()), Bound::Excluded(high.into()))
     }
 
-    // Each pop from a sorted set paid for the order of all else that was written to its shard, and waited for another thread if that was much.
+    // Regression test: each pop from a sorted set used to sort everything else that was written to its shard,
+    // and waited for another thread if that was a lot.
     #[test]
     fn a_scan_has_no_other_sections_brought_into_order() {
         let (entries, order) = (Entries::default(), Order::new(Some(KeySections { first: b'e', bytes: 2 })));

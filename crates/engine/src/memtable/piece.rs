@@ -1,20 +1,21 @@
-//! Some entries in internal order. A new one is compared with few keys: each comparison would cost two cache misses.
+//! A short sorted run of entries. An insertion compares few full keys, because each comparison costs two
+//! cache misses.
 
 use super::entries::{Entries, Entry};
 use crate::codec::common_prefix;
 use std::cmp::Ordering;
 
-/// An entry in its place.
+/// An element of a sorted run.
 #[derive(Clone, Copy)]
 pub(super) struct Placed {
     pub(super) index: u32,
-    /// The four bytes of its key behind those that all begin with: they decide most comparisons.
+    /// The four key bytes after the common prefix, which decide most comparisons.
     digest: u32,
 }
 
 #[derive(Default)]
 pub(super) struct Piece {
-    /// How many bytes all keys here begin with; `None` until an entry is added.
+    /// The length of the prefix that all keys share. `None` until an entry is inserted.
     shared: Option<usize>,
     placed: Vec<Placed>,
 }
@@ -30,7 +31,7 @@ fn digest(key: &[u8], shared: usize) -> u32 {
 }
 
 impl Piece {
-    /// Of entries in order.
+    /// Creates a piece from sorted entries.
     pub(super) fn of(sorted: impl Iterator<Item = u32>) -> Piece {
         Piece { shared: None, placed: sorted.map(|index| Placed { index, digest: 0 }).collect() }
     }
@@ -43,7 +44,7 @@ impl Piece {
         self.placed.first().map(|first| first.index)
     }
 
-    /// Adds an entry, and answers its place.
+    /// Inserts an entry and returns its position.
     pub(super) fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) -> usize {
         self.prepare(entries);
         let first = self.first().and_then(|first| entries.get(first)).map_or(new.key(), Entry::key);
@@ -57,14 +58,14 @@ impl Piece {
         at
     }
 
-    /// Makes it quick to find a place here.
+    /// Computes the common prefix and the digests, which make searches fast.
     pub(super) fn prepare(&mut self, entries: &Entries) {
         if self.shared.is_none() {
             self.share(entries, self.common(entries));
         }
     }
 
-    /// How many bytes all keys begin with.
+    /// Returns the length of the prefix that all keys share.
     fn common(&self, entries: &Entries) -> usize {
         let key = |placed: Option<&Placed>| {
             placed.and_then(|placed| entries.get(placed.index)).map_or(&[][..], Entry::key)
@@ -84,11 +85,12 @@ impl Piece {
         self.placed.remove(0);
     }
 
-    /// Takes the entries from a place on.
+    /// Splits off the entries from index `at` on.
     pub(super) fn split_off(&mut self, entries: &Entries, at: usize) -> Piece {
         let mut behind = Piece { shared: self.shared, placed: self.placed.split_off(at) };
         for piece in [self, &mut behind] {
-            // Fewer entries may share more. Two bytes tell them apart as well as four.
+            // Fewer entries may share a longer prefix. Recompute only if it grew by more than two bytes,
+            // because two bytes distinguish the keys about as well as four.
             let common = piece.common(entries);
             if piece.shared.is_some_and(|shared| common > shared + 2) {
                 piece.share(entries, common);
@@ -97,7 +99,8 @@ impl Piece {
         behind
     }
 
-    /// How many entries there are for which `is_before` holds: all with lower keys than this one, none with higher ones.
+    /// Returns the number of entries for which `is_before` holds. It must hold for all keys below `key`, and
+    /// for none above.
     pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
         let is_before = |placed: &Placed| entries.get(placed.index).is_some_and(&is_before);
         let Some(shared) = self.shared else { return self.placed.partition_point(is_before) };
@@ -110,7 +113,8 @@ impl Piece {
         let digest = digest(key, shared);
         let from = self.placed.partition_point(|placed| placed.digest < digest);
         let alike = self.placed.get(from..).unwrap_or_default();
-        // Of many entries with one key the newest comes first: most places are near.
+        // The newest entry of a key comes first, so the position is usually near the start: use an
+        // exponential search.
         let mut end = 1;
         while alike.get(end - 1).is_some_and(|placed| placed.digest == digest && is_before(placed)) {
             end *= 2;

@@ -1,26 +1,26 @@
-//! All entries in internal order, as a tree of three levels: a new one moves only those of its piece.
+//! All sorted entries, as a tree with three levels. An insertion moves only the entries of one piece.
 
 use super::entries::{Entries, Entry};
 use super::piece::{Piece, Placed};
 use super::sort::internal_order;
 
-/// A piece that is full is split (tests have small ones) …
+/// The size above which a piece is split. Tests use small pieces.
 const PIECE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
-/// … and so is a group.
+/// The number of pieces above which a group is split.
 const GROUP_PIECES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
-/// None is empty.
+/// The groups in order. No group is empty.
 #[derive(Default)]
 pub(super) struct Pieces(Vec<Group>);
 
-/// Pieces that follow one another. None is empty.
+/// Consecutive pieces. No piece is empty.
 struct Group {
-    /// The first entry of each.
+    /// The first entry of each piece.
     firsts: Piece,
     pieces: Vec<Piece>,
 }
 
-/// Between two entries, or at an end.
+/// A position between two entries, or at either end.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Place {
     group: usize,
@@ -33,7 +33,7 @@ impl Group {
         Group { firsts: Piece::of(pieces.iter().filter_map(Piece::first)), pieces }
     }
 
-    /// The last piece that begins with an entry for which `is_before` holds, or the first one.
+    /// Returns the index of the last piece whose first entry satisfies `is_before`, or 0 if there is none.
     fn piece(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
         self.firsts.place(entries, key, is_before).saturating_sub(1)
     }
@@ -48,7 +48,7 @@ impl Group {
             self.firsts.insert(entries, index, new);
         }
         if piece.placed().len() > PIECE_ENTRIES_MAX {
-            // What is written in order leaves full pieces behind.
+            // Split at the end for an append, so that sequential writes produce full pieces.
             let kept = if at == PIECE_ENTRIES_MAX { at } else { PIECE_ENTRIES_MAX / 2 };
             let behind = piece.split_off(entries, kept);
             if let Some((first, entry)) = behind.first().and_then(|first| Some((first, entries.get(first)?)))
@@ -61,10 +61,10 @@ impl Group {
 }
 
 impl Pieces {
-    /// Of entries in order.
+    /// Builds the tree from sorted entries.
     fn of(mut sorted: impl Iterator<Item = u32>) -> Pieces {
         let mut piece = || {
-            // There is room for some more.
+            // Leave room for insertions.
             let piece = Piece::of(sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4));
             Some(piece).filter(|piece| piece.first().is_some())
         };
@@ -80,7 +80,7 @@ impl Pieces {
         self.0.iter().flat_map(|group| &group.pieces).flat_map(Piece::placed).map(|placed| placed.index)
     }
 
-    /// These and others, which are in order.
+    /// Returns a new tree that also contains `others`, which must be sorted.
     pub(super) fn with(&self, entries: &Entries, others: &[u32]) -> Pieces {
         let (mut ours, mut others) = (self.all().peekable(), others.iter().copied().peekable());
         Pieces::of(std::iter::from_fn(|| match (ours.peek(), others.peek()) {
@@ -104,7 +104,7 @@ impl Pieces {
         }
     }
 
-    /// The last group that begins with an entry for which `is_before` holds, or the first one.
+    /// Returns the index of the last group whose first entry satisfies `is_before`, or 0 if there is none.
     fn group(&self, entries: &Entries, is_before: impl Fn(&Entry) -> bool) -> usize {
         let first = |group: &Group| group.firsts.first().and_then(|first| entries.get(first));
         self.0.partition_point(|group| first(group).is_some_and(&is_before)).saturating_sub(1)
@@ -115,7 +115,8 @@ impl Pieces {
         piece.map_or(&[], Piece::placed)
     }
 
-    /// Behind the entries for which `is_before` holds: all with lower keys than this one, none with higher ones.
+    /// Returns the position after the entries for which `is_before` holds. It must hold for all keys below
+    /// `key`, and for none above.
     pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> Place {
         let number = self.group(entries, &is_before);
         let Some(group) = self.0.get(number) else { return Place::default() };
@@ -124,7 +125,7 @@ impl Pieces {
         Place { group: number, piece, at }
     }
 
-    /// Behind all entries.
+    /// Returns the position after all entries.
     pub(super) fn end(&self) -> Place {
         self.end_of(self.0.len().saturating_sub(1))
     }
@@ -135,7 +136,8 @@ impl Pieces {
         Place { at: self.piece(place).len(), ..place }
     }
 
-    /// Entries behind a place, which moves behind them: at most so many, none only at the end.
+    /// Returns up to `limit` entries after `place` and advances it past them. The result is empty only at the
+    /// end.
     pub(super) fn ahead(&self, place: &mut Place, limit: usize) -> &[Placed] {
         if place.at == self.piece(*place).len() {
             let is_last = self.0.get(place.group).is_some_and(|group| place.piece + 1 >= group.pieces.len());
@@ -150,7 +152,7 @@ impl Pieces {
         taken
     }
 
-    /// As [`Pieces::ahead`], those before the place.
+    /// Like [`Pieces::ahead`], but for the entries before `place`.
     pub(super) fn back(&self, place: &mut Place, limit: usize) -> &[Placed] {
         if place.at == 0 && place.piece > 0 {
             let before = Place { piece: place.piece - 1, ..*place };

@@ -1,12 +1,12 @@
-//! Sorts entries of a memtable by eight bytes at a time.
+//! Sorts the entries of a memtable, eight key bytes at a time.
 
 use super::entries::{Entries, Entry};
 use crate::codec::common_prefix;
 use std::cmp::Ordering;
 
-/// So few entries are compared by their keys at once.
+/// Up to this many entries are sorted by comparing their full keys.
 const FEW_ENTRIES: usize = 8;
-/// So often the next eight bytes of keys are taken. Then few keys are left, or strange ones.
+/// The maximum recursion depth, at eight key bytes per level. Beyond it only few or pathological keys remain.
 const SORTED_BY_BYTES_MAX: usize = 32;
 
 pub(super) fn internal_order(entries: &Entries, a: u32, b: u32) -> Ordering {
@@ -14,7 +14,7 @@ pub(super) fn internal_order(entries: &Entries, a: u32, b: u32) -> Ordering {
     a.internal_order(b)
 }
 
-/// The first bytes as a number: decides most comparisons without a look at the key.
+/// Returns the first eight bytes as a number, which decides most comparisons without reading the key.
 fn first_bytes(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = key.len().min(8);
@@ -22,7 +22,8 @@ fn first_bytes(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// The entries of sections that follow one another, in internal order. Those of each are given in the order in which they came.
+/// Returns the entries of consecutive sections in internal order. The entries of each section must be in
+/// insertion order.
 pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u32]>) -> Vec<u32> {
     let (mut sorted, mut part) = (Vec::new(), Vec::new());
     for section in sections {
@@ -33,8 +34,9 @@ pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u3
     sorted
 }
 
-/// Sorts entries, given in the order in which they came, by the first eight bytes behind the prefix that all their keys share, which distinguishes
-/// nothing; then those that are equal so far by the next ones. So few comparisons look at keys, which would take most of the time.
+/// Sorts entries, given in insertion order, by the eight key bytes after their common prefix, and then
+/// recursively sorts ties by the following bytes. This avoids most reads of keys, which would dominate the
+/// time.
 fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: usize) {
     let key = |index: u32| entries.get(index).map_or(&[][..], Entry::key);
     let behind = |index: u32, at: usize| key(index).get(at..).unwrap_or_default();
@@ -47,7 +49,7 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: us
         last = version;
     }
     let shared = known + shared;
-    // If no key ended there, eight bytes more would be shared than before.
+    // Unless a key has ended, the common prefix is at least eight bytes longer than at the previous level.
     let is_stuck = depth > 0 && shared == known;
     let is_decided = is_alike && length - shared <= 8;
     if !is_decided && (part.len() <= FEW_ENTRIES || is_stuck || depth == SORTED_BY_BYTES_MAX) {
@@ -55,7 +57,7 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: us
     }
     part.iter_mut().for_each(|(first, index)| *first = first_bytes(behind(*index, shared)));
     if is_decided {
-        // What has the same first bytes is the same key, and of its entries the last is the newest.
+        // Entries with equal bytes have the same key, and the one that was inserted last is the newest.
         return part.sort_unstable_by_key(|&(first, index)| (first, !index));
     }
     part.sort_unstable();
@@ -71,7 +73,8 @@ mod tests {
     use crate::types::Kind;
     use bytes::Bytes;
 
-    /// Keys that are written again and again, of one length or of several, with versions that rise or not; some begin as others end.
+    /// Covers repeatedly written keys of equal or different lengths, with increasing or random versions. Some
+    /// keys are prefixes of others.
     #[test]
     fn entries_come_in_internal_order_however_they_are_sorted() {
         let mut dice = 1_u64;
@@ -86,7 +89,7 @@ mod tests {
                 let width = if case < 32 { digits } else { digits - (roll(2) as usize).min(digits - 1) };
                 let mut key = format!("shared{:0width$}", roll(20));
                 if case % 16 > 11 {
-                    // Long ones that differ here and there, and some that only go on with zeros.
+                    // Long keys that differ at various offsets, some only in their trailing zeros.
                     let zeros = "\0".repeat((roll(3) * 5) as usize);
                     key = format!("{}{}{}{zeros}", "0".repeat(20), roll(3), "1".repeat(roll(12) as usize));
                 }

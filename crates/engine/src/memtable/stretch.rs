@@ -1,4 +1,4 @@
-//! The part of a memtable that a scan reads: the entries that were there when it began, one after the other.
+//! A cursor over the entries of a memtable that existed when a scan began.
 
 use super::entries::{Entries, Entry};
 use super::order::{Keys, Order};
@@ -8,32 +8,32 @@ use crate::sst::Access;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-/// Most scans need a few entries. Those that go on take more at once.
+/// The size of the first portion. Most scans need only a few entries; longer scans fetch larger portions.
 const FIRST_PORTION_ENTRIES: usize = 16;
 const PORTION_ENTRIES_MAX: usize = 512;
-/// So many are loaded at once, and stay in the nearest cache until they are taken.
+/// The number of entries that are prefetched together. They stay in the L1 cache until they are consumed.
 const LISTED_PORTION_ENTRIES: usize = 64;
 
-/// Entries that are still to come.
+/// The remaining entries of a scan.
 pub(crate) struct Stretch {
     keys: Keys,
     backward: bool,
-    /// Those from here on came later.
+    /// Entries from this index on were added after the scan began.
     end: u32,
-    /// Taken already, the next one last.
+    /// The fetched entries, in reverse order.
     portion: Vec<u32>,
     portion_entries: usize,
-    /// Behind the last one taken, while there were so many changes of the order.
+    /// The position after the last fetched entry, and the change count of the order for which it is valid.
     place: Option<(Place, u64)>,
     last: Option<u32>,
-    /// Whether the order has no more for it.
+    /// Whether all entries have been fetched from the order.
     is_over: bool,
-    /// Entries that were sorted apart from the order, the next one last.
+    /// Entries that were sorted separately from the order, in reverse order.
     listed: Vec<u32>,
 }
 
 impl Stretch {
-    /// `None` if it takes longer than allowed to bring its entries into order.
+    /// Creates a stretch. Returns `None` if sorting its entries would take longer than `access` allows.
     pub(super) fn new(
         (entries, order): (&Entries, &Order),
         keys: Keys,
@@ -55,7 +55,7 @@ impl Stretch {
         })
     }
 
-    /// These entries, one after the other.
+    /// Creates a stretch that yields the given entries.
     pub(super) fn of(mut listed: Vec<u32>) -> Stretch {
         listed.reverse();
         Stretch {
@@ -71,7 +71,7 @@ impl Stretch {
         }
     }
 
-    /// Takes the next one.
+    /// Returns the index of the next entry.
     #[inline]
     pub(super) fn next(&mut self, entries: &Entries, order: &Order) -> Option<u32> {
         while self.portion.is_empty() && !self.is_over {
@@ -94,13 +94,14 @@ impl Stretch {
             if self.backward { pieces.back(&mut place, limit) } else { pieces.ahead(&mut place, limit) };
         self.place = Some((place, changes));
         self.portion_entries = (limit * 4).min(PORTION_ENTRIES_MAX);
-        // Those that were written one after the other, as the elements of a list are, the processor loads ahead by itself.
+        // Entries that were written consecutively, such as list elements, are left to the hardware
+        // prefetcher.
         let span =
             taken.first().zip(taken.last()).map_or(0, |(first, last)| first.index.abs_diff(last.index));
         if span as usize > 2 * taken.len() {
             entries.load_early(taken.iter().map(|placed| placed.index));
         }
-        // Usually all of them are inside: one comparison.
+        // Usually all entries are in range, which takes one comparison to check.
         let inside = if self.backward {
             let is_outside = |placed: &Placed| self.is_below(entries, placed.index);
             let outside =
@@ -122,10 +123,10 @@ impl Stretch {
         }
     }
 
-    /// Where to go on.
+    /// Finds the position at which to continue.
     fn find(&self, entries: &Entries, pieces: &Pieces) -> Place {
         if let Some(last) = self.last.and_then(|last| entries.get(last)) {
-            // The last one itself is taken.
+            // The last entry itself has already been fetched.
             let taken = if self.backward { Ordering::Less } else { Ordering::Equal };
             return pieces.place(entries, last.key(), |entry| entry.internal_order(last) <= taken);
         }
@@ -175,13 +176,14 @@ mod tests {
         (key, !sequence)
     }
 
-    /// Some keys that another scan reads.
+    /// Returns a key range for a concurrent scan.
     fn around(key: u8) -> Keys {
         (Bound::Included(vec![key / 2].into()), Bound::Included(vec![key + key % 3].into()))
     }
 
     proptest! {
-        /// Entries that come while the memtable is read again and again, before a stretch begins and while it goes on.
+        /// Adds entries between repeated scans of the memtable, both before a stretch begins and while it is
+        /// read.
         #[test]
         fn a_stretch_has_the_entries_between_its_keys(
             keys in prop::collection::vec((0..40u8, any::<bool>()), 0..1200),

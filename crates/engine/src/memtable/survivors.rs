@@ -1,5 +1,5 @@
-//! What a flush reads of a memtable: the entries that no other one hides, in order. Of a key that was written again and again only the last entry is
-//! sorted, and looked for in memory a second time.
+//! Selects the entries of a memtable that a flush reads: those that are not shadowed, in order. For a
+//! repeatedly written key, only the last entry has to be sorted and read a second time.
 
 use super::entries::Entries;
 use super::sort::sort;
@@ -8,13 +8,16 @@ use crate::options::KeySections;
 use crate::sst::Head;
 use std::collections::BTreeMap;
 
-/// Whether an entry hides those of its key that follow it in internal order, for every view and for good.
+/// A predicate for whether an entry permanently shadows, in every view, the entries of its key that follow it
+/// in internal order.
 pub(crate) type Hides<'h> = &'h dyn Fn(&Head) -> bool;
 
-/// Entries in internal order. Those that are left out are hidden; some that are hidden may be there. Nothing may be written meanwhile.
+/// Returns the entries in internal order, omitting most but not necessarily all shadowed ones. There must be
+/// no concurrent writes.
 pub(super) fn survivors(entries: &Entries, rule: Option<KeySections>, hides: Hides<'_>) -> Vec<u32> {
     let mut sections = BTreeMap::<Section, Vec<u32>>::new();
-    // Of each entry one that stands before it in its list, and hides. From the last entry to the first they are read as they lie in memory.
+    // For each entry, an earlier entry of its list that shadows it. Iterating from the last entry to the
+    // first reads memory sequentially.
     let mut hiders = vec![None; entries.len() as usize];
     for (index, entry) in (0..entries.len()).rev().filter_map(|index| Some((index, entries.get(index)?))) {
         let before: Option<u32> = hiders.get(index as usize).copied().flatten();
@@ -40,7 +43,8 @@ mod tests {
     use crate::types::{Kind, Space};
     use proptest::prelude::*;
 
-    /// What a flush reads of these keys and versions, whose lists are chosen by `hash`: key, version and sequence.
+    /// Returns the key, version and sequence of each entry that a flush reads after these writes. `hash`
+    /// assigns keys to lists.
     fn read(writes: &[(u8, u64)], hash: fn(u8) -> u64, floor: u64) -> Vec<(u8, u64, u64)> {
         let memtable = Hashed::new(None);
         for (&(key, version), sequence) in writes.iter().zip(1..) {

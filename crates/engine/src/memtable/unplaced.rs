@@ -1,16 +1,17 @@
-//! Entries that are not in order yet, by the section of keys that they belong to: a scan has only those of its own sections brought into order.
+//! The entries that are not sorted yet, grouped by section, so that a scan sorts only the sections that it
+//! touches.
 
 use super::entries::Entries;
 use crate::options::KeySections;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// What the keys of a section begin with, filled up with zeros. Sections are in the order of their keys.
+/// The key prefix of a section, padded with zeros. Sections sort in the order of their keys.
 pub(super) type Section = u128;
 
 const SECTION_BYTES_MAX: usize = size_of::<Section>();
 
-/// The section of a key. Keys with different first bytes are always apart.
+/// Returns the section of a key. Keys with different first bytes are always in different sections.
 pub(super) fn section(rule: Option<KeySections>, key: &[u8]) -> Section {
     let rule = rule.filter(|rule| key.first() == Some(&rule.first));
     let length = rule.map_or(1, |rule| usize::from(rule.bytes).clamp(1, SECTION_BYTES_MAX)).min(key.len());
@@ -19,19 +20,19 @@ pub(super) fn section(rule: Option<KeySections>, key: &[u8]) -> Section {
     Section::from_be_bytes(bytes)
 }
 
-/// Sections in order, each with its entries in the order in which they came.
+/// Sections in key order, each with its entries in insertion order.
 pub(super) type Taken = Vec<(Section, Vec<u32>)>;
 
 #[derive(Default)]
 pub(super) struct Unplaced {
-    /// Entries below are here, or in their places.
+    /// Entries below this index are either in `sections` or already sorted.
     pub(super) seen: u32,
-    /// None is empty.
+    /// The unsorted entries of each section. No list is empty.
     sections: BTreeMap<Section, Vec<u32>>,
 }
 
 impl Unplaced {
-    /// Takes in the entries up to, but not including, this one.
+    /// Assigns the entries before index `end` to their sections.
     pub(super) fn see(&mut self, entries: &Entries, rule: Option<KeySections>, end: u32) {
         let of = |index: u32| section(rule, entries.get(index).map_or(&[], |entry| entry.key()));
         let mut fresh = (self.seen..end).map(|index| (index, of(index))).peekable();
@@ -46,20 +47,20 @@ impl Unplaced {
         self.sections.is_empty()
     }
 
-    /// Whether these sections have more entries than so many.
+    /// Returns whether these sections have more than `most` entries in total.
     pub(super) fn exceeds(&self, sections: &RangeInclusive<Section>, most: usize) -> bool {
         let counts = self.sections.range(sections.clone()).map(|(_, entries)| entries.len());
         counts.into_iter().try_fold(most, usize::checked_sub).is_none()
     }
 
-    /// The entries of those sections that have no more than so many. They stay here until they are [`placed`](Unplaced::placed), so that no scan does
-    /// without them meanwhile.
+    /// Returns the entries of those sections that have at most `most` entries. They stay here until they are
+    /// [`placed`](Unplaced::placed), so that a concurrent scan does not miss them.
     pub(super) fn of(&self, sections: &RangeInclusive<Section>, most: usize) -> Taken {
         let found = self.sections.range(sections.clone()).filter(|(_, entries)| entries.len() <= most);
         found.map(|(section, entries)| (*section, entries.clone())).collect()
     }
 
-    /// These are in their places now.
+    /// Removes entries that have been sorted.
     pub(super) fn placed(&mut self, taken: &Taken) {
         for (section, placed) in taken {
             match self.sections.get_mut(section) {

@@ -1,10 +1,11 @@
-//! What changes a store's file set: a list of changes that happen together.
+//! Manifest edits: lists of changes to a store's file set that are applied atomically.
 //!
 //! ```text
 //! edit   = change · change · …
 //! change = tag: varint · length: varint · body
 //! ```
-//! The tags are part of the format; a tag that is not known is damage, as the format's version is in `FORMAT`.
+//! The tags are part of the format. An unknown tag is damage, because the format version is recorded in
+//! `FORMAT`.
 #![warn(clippy::indexing_slicing)]
 
 use crate::codec::{Reader, put_prefixed, put_varint};
@@ -15,68 +16,68 @@ use crate::types::TreeId;
 use crate::types::{Sequence, Version};
 use std::path::Path;
 
-/// One change.
+/// One change to the file set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A tree begins to exist.
+    /// A tree is created.
     TreeCreated { tree: TreeId, name: String, newest_only: bool },
-    /// A tree ends, with all its files.
+    /// A tree is dropped, with all its files.
     TreeDropped { tree: TreeId },
-    /// A tree has this name from now on.
+    /// A tree is renamed.
     TreeNamed { tree: TreeId, name: String },
-    /// A table joins a level. In level 0 a later one is newer.
+    /// A table is added to a level. In level 0, a table that is added later is newer.
     TableAdded { tree: TreeId, level: u8, meta: Box<TableMeta>, foreign: Option<Foreign> },
-    /// A table leaves.
+    /// A table is removed.
     TableRemoved { tree: TreeId, table: u64 },
     /// A table moves to a level unchanged. In level 0 it becomes the newest table.
     TableMoved { tree: TreeId, table: u64, level: u8 },
-    /// A blob file joins.
+    /// A blob file is added.
     BlobAdded { tree: TreeId, blob: BlobFile },
-    /// A blob file leaves.
+    /// A blob file is removed.
     BlobRemoved { tree: TreeId, blob: u64 },
-    /// Everything of the tree up to this sequence is in tables.
+    /// All writes to the tree up to this sequence are in tables.
     Flushed { tree: TreeId, upto: Sequence },
     /// A floor has risen.
     Floor { tree: TreeId, floor: FloorKind, value: u64 },
-    /// What the log must still hold begins here.
+    /// The log must keep the records from this sequence on.
     NeededFrom { sequence: Sequence },
-    /// Ids from these on were never given to a file or a tree.
+    /// The lowest file id and tree id that have not been allocated.
     NextIds { file: u64, tree: TreeId },
-    /// The log begins here: the files come from a store whose log did not come along.
+    /// The log begins at this sequence, because the files were copied from another store without its log.
     LogBegins { sequence: Sequence },
-    /// The store was closed in order: the edits before it are whole.
+    /// The store was closed cleanly, so all earlier edits are complete.
     Closed,
 }
 
-/// What is particular to a table that came from another store.
+/// The additional metadata of a table that was ingested from another store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Foreign {
-    /// Entries above this version are not seen and go when the table is rewritten.
+    /// Entries above this version are invisible, and are dropped when the table is rewritten.
     pub(crate) ceiling: Version,
 }
 
-/// What the manifest keeps of a blob file.
+/// The manifest's metadata of a blob file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlobFile {
-    /// Its id, in the same numbers as tables.
+    /// The file id. Tables and blob files share one sequence of ids.
     pub(crate) id: u64,
-    /// Its length.
+    /// The size of the file in bytes.
     pub(crate) file_bytes: u64,
     /// XXH3 of the whole file.
     pub(crate) hash: u128,
-    /// Its values, as stored.
+    /// The total stored size of the values, in bytes.
     pub(crate) value_bytes: u64,
 }
 
 impl BlobFile {
-    /// Gathers from a file that came from elsewhere what the manifest says of it; `id` is its name here.
+    /// Computes the metadata of an ingested file by reading it. `id` is its id in this store.
     pub(crate) fn of_file(fs: &dyn Fs, path: &Path, id: u64) -> Result<BlobFile> {
         let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
         let (file_bytes, hash) = hash_file(&*file, path)?;
         Ok(BlobFile { id, file_bytes, hash, value_bytes: file_bytes })
     }
 
-    /// Reads the whole file and compares it with what the manifest says.
+    /// Reads the whole file and checks its length and hash against the manifest.
     pub(crate) fn verify(&self, fs: &dyn Fs, path: &Path) -> Result<()> {
         let found = BlobFile::of_file(fs, path, self.id)?;
         if (found.file_bytes, found.hash) == (self.file_bytes, self.hash) {
@@ -87,19 +88,19 @@ impl BlobFile {
     }
 }
 
-/// Which floor.
+/// The kinds of floors that a tree has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum FloorKind {
-    /// History below is gone.
+    /// The history below this version may be dropped.
     History = 1,
-    /// Tombstones and clears up to it may go.
+    /// Tombstones and clears up to this version may be dropped.
     Tombstone = 2,
-    /// Entries that expired up to it may become tombstones.
+    /// Entries that expired by this time may become tombstones.
     Expiry = 3,
-    /// The highest tombstone or clear dropped.
+    /// The highest version of a dropped tombstone or clear.
     Gc = 4,
-    /// Notes below are released.
+    /// Notes below this version are released.
     Notes = 5,
 }
 
@@ -140,7 +141,7 @@ pub(crate) fn encode(changes: &[Change], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads an edit; what was expected and at which of its bytes otherwise.
+/// Decodes an edit. An error gives the offset and a description of what was expected.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Change>, (usize, &'static str)> {
     let mut reader = Reader::new(bytes);
     let mut changes = Vec::new();
@@ -154,7 +155,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Change>, (usize, &'static str)>
     Ok(changes)
 }
 
-/// Reads one change from the beginning of `bytes`; answers also how many bytes it takes.
+/// Decodes one change from the start of `bytes`, and also returns its encoded length.
 pub(crate) fn decode_one(bytes: &[u8]) -> Option<(Change, usize)> {
     let mut reader = Reader::new(bytes);
     let tag = reader.varint()?;
@@ -163,7 +164,7 @@ pub(crate) fn decode_one(bytes: &[u8]) -> Option<(Change, usize)> {
 }
 
 impl Change {
-    /// The tree that must exist for the change to make sense.
+    /// Returns the tree that must exist for the change to be valid.
     pub(crate) fn needs_tree(&self) -> Option<TreeId> {
         match self {
             Change::TreeCreated { .. }

@@ -18,7 +18,7 @@ pub(crate) fn sort_legacy_level_0(state: &mut StoreState) {
     }
 }
 
-/// Whether `table` may hold a key at a version that is not above the key's version in `older`.
+/// Returns whether `table` may hold a key at a version that is not above the key's version in `older`.
 pub(crate) fn may_hide_newer(table: &Properties, older: &Properties) -> bool {
     older.largest_version >= table.smallest_version && table.overlaps(older)
 }
@@ -60,7 +60,7 @@ fn verify(record: &mut TreeRecord, level: usize, index: usize) {
     }
 }
 
-/// Whether a rewritten table stands in front of a table that was ingested with it and has later versions.
+/// Returns whether a rewritten table precedes a table that was ingested with it and has later versions.
 fn is_visibly_misordered(record: &TreeRecord) -> bool {
     let level_0 = &record.levels[0];
     level_0.iter().enumerate().any(|(index, (meta, foreign))| {

@@ -1,8 +1,8 @@
-//! Group commit as a state machine without input or output: what is pushed, what the next group is,
-//! which waits are over after it.
+//! Group commit as a state machine without I/O. It buffers records, forms the next group, and decides which
+//! waiters are done once a group is written.
 //!
-//! [`Log`](super::Log) holds it under one short lock; the thread that gets a [`Work`] from it is
-//! the leader until it returns the work.
+//! [`Log`](super::Log) protects it with one briefly held lock. The thread that gets a [`Work`] from it is the
+//! leader until it returns the work.
 
 use super::format::{self, GROUP_HEADER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES};
 use super::waiters::{Ticket, Waiters};
@@ -13,96 +13,98 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-/// When to come back after `Busy`: a sync takes a fraction of it.
+/// The retry delay after `Busy`. A sync takes only a fraction of this time.
 const RETRY_AFTER: Duration = Duration::from_millis(5);
 
-/// With less than one part in so many of a segment left, and no next one, the log is out of space.
+/// The log is out of space when there is no next segment and less than the segment size divided by this
+/// number is left.
 const SHORT_PART: u64 = 8;
-/// Keeps a group's length within its 32 bits.
+/// The maximum size of a group, whose length must fit into 32 bits.
 pub(super) const GROUP_BYTES_MAX: usize = u32::MAX as usize - 4096;
 
-/// What a buffer keeps for the next group; more is given back after a large one.
+/// The maximum capacity that a buffer keeps for the next group. Any excess is freed after a large group.
 const SPARE_BYTES_MAX: usize = 4 << 20;
 
-/// The state of the log between two locks.
+/// The state of the log that its lock protects.
 #[derive(Debug)]
 pub(super) struct Core {
     limits: Limits,
-    /// The forming group: space for its header, then records.
+    /// The group that is being formed: space for its header, followed by records.
     forming: Vec<u8>,
-    /// The buffer of the group before, to be used again.
+    /// The buffer of the previous group, kept for reuse.
     spare: Vec<u8>,
     /// The sequence that the next operation gets.
     next: Sequence,
     written: Sequence,
     synced: Sequence,
     acknowledged: Sequence,
-    /// A caller waits until everything up to here is written, synced.
+    /// The highest sequences that a caller needs to be written and synced, respectively.
     write_wanted: Sequence,
     sync_wanted: Sequence,
-    /// The last operation in the forming group whose writer is content once it is written.
+    /// The last sequence in the forming group that requested only `Written` durability.
     content_with_written: Sequence,
     leading: bool,
-    /// Bytes that still fit into the current segment; 0 before the first.
+    /// The free bytes in the current segment, or 0 before the first segment.
     room_bytes: u64,
-    /// Bytes of the segment that is ready; 0 without one. On a device that is nearly full it is a small one.
+    /// The size of the prepared segment, or 0 if there is none. On a nearly full disk it is smaller than
+    /// usual.
     ready_bytes: u64,
-    /// Bytes of the last one that was made ready; 0 if the last attempt failed.
+    /// The size of the most recently prepared segment, or 0 if the last attempt failed.
     made_bytes: u64,
-    /// Bytes of the one that a group waits for; it is more than usual for a large one. 0: no group
-    /// waits.
+    /// The segment size that a waiting group needs, which exceeds the usual size for a large group. 0 if no
+    /// group is waiting.
     wanted_bytes: u64,
     preparing: bool,
-    /// Why no segment of the full size could be made ready at the last attempt.
+    /// The reason why the last attempt to prepare a full-size segment failed.
     unavailable: Option<Error>,
-    /// A group was written after the last marker: its durability is not yet on disk.
+    /// Whether a group was written after the last marker, so that its durability is not yet recorded on disk.
     marker_due: bool,
-    /// Sequence or time have changed between two checks if this differs.
+    /// The value of `next` at the last idle check.
     seen_next: Sequence,
     poisoned: Option<Arc<str>>,
     closed: bool,
     waiters: Waiters,
 }
 
-/// The limits that pushing obeys.
+/// The size limits for pushed records.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// Bytes of a segment.
+    /// The size of a segment, in bytes.
     pub(super) segment_bytes: u64,
-    /// Bytes of one group, and with it of a record, unless its writer can't turn back.
+    /// The maximum size of a group, and thus of a record, unless the record is already admitted.
     pub(super) buffer_bytes_max: usize,
 }
 
-/// What a leader has to do.
+/// The I/O that a leader must perform.
 #[derive(Debug)]
 pub(super) struct Work {
-    /// The group, its header still to be filled in; empty if there is only something to sync.
+    /// The group, with its header still to be filled in. Empty if only a sync is needed.
     pub(super) group: Vec<u8>,
     /// The group's first sequence.
     pub(super) first: Sequence,
-    /// The last sequence written once this is done.
+    /// The last written sequence once this work is done.
     pub(super) last: Sequence,
-    /// Everything up to here is durable.
+    /// The sequence up to which the log is already durable.
     pub(super) durable_seq: Sequence,
-    /// Go on to the segment that is ready first.
+    /// Whether to switch to the prepared segment before writing.
     pub(super) switch: bool,
-    /// Sync afterwards.
+    /// Whether to sync after writing.
     pub(super) sync: bool,
     content_with_written: Sequence,
     marker: bool,
 }
 
-/// What a waiting caller finds when it looks at the log.
+/// The result of polling the log for a commit.
 pub(super) enum Look {
     /// The wait is over.
     Done(Result<()>),
-    /// There is no leader: lead.
+    /// There is no leader, so the caller must lead.
     Lead,
     /// There is a leader; the waker is registered.
     Wait,
 }
 
-/// Where the watermarks are.
+/// The written, synced and acknowledged sequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Watermarks {
     pub(super) written: Sequence,
@@ -111,7 +113,8 @@ pub(super) struct Watermarks {
 }
 
 impl Core {
-    /// A log whose next operation gets `next` (at least 1), everything before it durable.
+    /// Creates the state of a log whose next sequence is `next` (at least 1). All earlier sequences are
+    /// durable.
     pub(super) fn new(limits: Limits, next: Sequence) -> Core {
         let last = next - 1;
         Core {
@@ -140,8 +143,8 @@ impl Core {
         }
     }
 
-    /// Adds a record to the forming group and gives its first sequence. `admitted`: its writer can't turn back. Then a record that is larger than the
-    /// buffer makes a group of its own.
+    /// Adds a record to the forming group and returns its first sequence. `admitted` means that the writer
+    /// cannot retry; such a record may be larger than the buffer.
     pub(super) fn push(
         &mut self,
         record: &[u8],
@@ -173,8 +176,9 @@ impl Core {
         }
     }
 
-    /// Whether a record of this size has a place: in the buffer, and on the device, where space is reserved before a sequence is given. One whose writer
-    /// can't turn back may be larger than the buffer: it joins whatever group is forming, if that is within its limit.
+    /// Checks that a record of this size fits into the buffer and on disk, where space is reserved before a
+    /// sequence is assigned. An admitted record may be larger than the buffer. It joins the forming group if
+    /// that is within its limit.
     fn check_room(&mut self, record_bytes: usize, admitted: bool) -> Result<()> {
         let limit = self.limits.buffer_bytes_max;
         let with_header = RECORD_HEADER_BYTES + record_bytes;
@@ -193,12 +197,13 @@ impl Core {
         if is_full {
             return Err(Error::Busy { retry_after: RETRY_AFTER });
         }
-        // The group may grow until such a segment is ready.
+        // Allow for the group growing to its limit before the requested segment is ready.
         let largest = if is_large { limit + with_header } else { 0 };
         self.check_segment(needed, HEADER_BYTES as u64 + format::aligned(largest as u64))
     }
 
-    /// Whether the forming group, grown to this size, has a place on the device. If not, a segment of so many bytes is wanted.
+    /// Checks that the forming group still fits on disk at `group_bytes`. If it does not, requests a segment
+    /// of `wanted_bytes`.
     fn check_segment(&mut self, group_bytes: usize, wanted_bytes: u64) -> Result<()> {
         let needed = format::aligned(group_bytes as u64);
         let with_header = needed + HEADER_BYTES as u64;
@@ -206,12 +211,13 @@ impl Core {
             return Ok(());
         }
         self.wanted_bytes = self.wanted_bytes.max(wanted_bytes);
-        // Another one as the last comes soon.
+        // If the group fits a segment of the last prepared size, report `Busy`: another such segment will be
+        // ready soon.
         let full = self.unavailable.as_ref().filter(|_| with_header > self.made_bytes);
         Err(full.cloned().unwrap_or(Error::Busy { retry_after: RETRY_AFTER }))
     }
 
-    /// Whether a record would find its place, with space to spare for those that ask at the same time.
+    /// Checks that a record would fit, with space to spare for other writers that check at the same time.
     pub(super) fn admission(&mut self) -> Result<()> {
         self.check_open()?;
         if self.half_full() {
@@ -220,14 +226,15 @@ impl Core {
         self.check_segment(self.forming.len() + RECORD_HEADER_BYTES, 0)
     }
 
-    /// Why hardly anything more can be pushed: the device has no space for the next segment, and the current one is nearly full.
+    /// Returns the error if the log is nearly out of space: the disk has no space for the next segment, and
+    /// the current one is nearly full.
     pub(super) fn out_of_space(&self) -> Option<Error> {
         let full = self.unavailable.as_ref().filter(|error| error.is_full())?;
         let is_short = self.room_bytes.max(self.ready_bytes) < self.limits.segment_bytes / SHORT_PART;
         is_short.then(|| full.clone())
     }
 
-    /// A caller waits until `sequence` is this safe.
+    /// Records that a caller is waiting for `sequence` to reach `durability`.
     pub(super) fn want(&mut self, sequence: Sequence, durability: Durability) {
         debug_assert!(sequence < self.next, "sequence {sequence} was not given yet");
         if durability >= Durability::Written {
@@ -238,7 +245,7 @@ impl Core {
         }
     }
 
-    /// Whether half of the forming group's space is taken; then it is to be written.
+    /// Returns whether the buffer is more than half full, and if so requests that it be written.
     pub(super) fn half_full(&mut self) -> bool {
         let half_full = self.forming.len() > self.limits.buffer_bytes_max / 2;
         if half_full {
@@ -247,12 +254,12 @@ impl Core {
         half_full
     }
 
-    /// The last sequence given.
+    /// Returns the last assigned sequence.
     pub(super) fn last(&self) -> Sequence {
         self.next - 1
     }
 
-    /// `Some` once `sequence` is as safe as asked for, or never will be.
+    /// Returns `Some` once `sequence` has reached `durability`, or never will.
     pub(super) fn outcome(&mut self, sequence: Sequence, durability: Durability) -> Option<Result<()>> {
         let safe = match durability {
             Durability::Buffered => self.acknowledged.max(self.written),
@@ -266,9 +273,9 @@ impl Core {
         self.poisoned.as_ref().map(|reason| Err(Error::Poisoned { reason: reason.to_string() }))
     }
 
-    /// One look of a waiting caller: over, to lead, or registered to be woken. The one that is to
-    /// lead is running, or woken and will look again, so it needs no slot; one that it has it
-    /// keeps, so that [`Core::forget`] passes the lead on.
+    /// Polls for a waiting caller, which is either done, told to lead, or registered to be woken. A caller
+    /// that must lead is running or about to poll again, so it needs no waiter slot. If it already has one it
+    /// keeps it, so that [`Core::forget`] can pass the leadership on.
     pub(super) fn look(
         &mut self,
         sequence: Sequence,
@@ -293,13 +300,13 @@ impl Core {
         Look::Wait
     }
 
-    /// A waiting commit is dropped. If it had been woken to lead, another caller is.
+    /// Removes a dropped commit. If it had been woken to lead, another waiter is woken instead.
     pub(super) fn forget(&mut self, ticket: Ticket, wakers: &mut Vec<Waker>) {
         self.waiters.remove(ticket);
         self.nominate(wakers);
     }
 
-    /// Whether a caller waits for a group that has no leader.
+    /// Returns whether a caller is waiting for a group that has no leader.
     fn leader_missing(&self) -> bool {
         !self.leading && self.poisoned.is_none() && self.wanted()
     }
@@ -316,7 +323,8 @@ impl Core {
         Some(self.take_work(self.sync_wanted > self.synced))
     }
 
-    /// As [`Core::begin`], for a group without records that puts the durability of the last one on disk. Only when all is synced.
+    /// Like [`Core::begin`], but for a marker: a group without records that records on disk that the previous
+    /// group is durable. Requires that everything is synced.
     pub(super) fn begin_marker(&mut self) -> Option<Work> {
         let all_synced = self.synced == self.last();
         let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready_bytes > 0;
@@ -352,7 +360,7 @@ impl Core {
         work
     }
 
-    /// Decides which segment the group goes to, and takes the space there.
+    /// Chooses the segment for the group and reserves its space there.
     fn index(&mut self, work: &mut Work) {
         let bytes = format::aligned(work.group.len() as u64);
         if bytes > self.room_bytes {
@@ -362,15 +370,14 @@ impl Core {
         self.room_bytes -= bytes;
     }
 
-    /// The leader is done. Fills `wakers` with all callers whose wait is over and with the next
-    /// leader.
+    /// Completes the leader's work. Fills `wakers` with all callers that are done, and with the next leader.
     pub(super) fn finish(&mut self, work: Work, result: Result<()>, wakers: &mut Vec<Waker>) {
         self.leading = false;
         if let Err(error) = result {
             self.poison(&error.to_string(), wakers);
         }
         if self.poisoned.is_some() {
-            // All callers got the error: the watermarks stay where they are.
+            // All waiters have received the error. The watermarks must not advance.
             return;
         }
         self.written = work.last;
@@ -402,61 +409,63 @@ impl Core {
         self.nominate(wakers);
     }
 
-    /// If there is something to do and no leader: one of the waiting callers is woken to lead.
+    /// Wakes one waiter to lead if there is work and no leader.
     fn nominate(&self, wakers: &mut Vec<Waker>) {
         if self.leader_missing() && !is_mutated(Mutation::NoLeaderNominated) {
             wakers.extend(self.waiters.any_waiting().cloned());
         }
     }
 
-    /// What the log holds on disk is unknown from here on: nothing more is written, and all callers
-    /// get the error.
+    /// Marks the log's state on disk as unknown. Nothing more is written, and all callers get the error.
     pub(super) fn poison(&mut self, reason: &str, wakers: &mut Vec<Waker>) {
         self.poisoned.get_or_insert_with(|| Arc::from(reason));
         self.waiters.take_done(|_, _| true, wakers);
     }
 
-    /// Why the log is poisoned.
+    /// Returns the reason why the log is poisoned, if it is.
     pub(super) fn poisoned(&self) -> Option<Arc<str>> {
         self.poisoned.clone()
     }
 
-    /// No push from here on.
+    /// Rejects all further pushes.
     pub(super) fn close(&mut self) {
         self.closed = true;
     }
 
-    /// Where the watermarks are.
+    /// Returns the current watermarks.
     pub(super) fn watermarks(&self) -> Watermarks {
         Watermarks { written: self.written, synced: self.synced, acknowledged: self.acknowledged }
     }
 
-    /// Whether nothing was pushed since this was asked the last time.
+    /// Returns whether nothing was pushed since the previous call.
     pub(super) fn stood_still(&mut self) -> bool {
         std::mem::replace(&mut self.seen_next, self.next) == self.next
     }
 
     #[cfg(test)]
-    /// The next group goes to a new segment.
+    /// Makes the next group go to a new segment.
     pub(super) fn rotate(&mut self) {
         if self.ready_bytes > 0 {
             self.room_bytes = 0;
         }
     }
 
-    /// Makes the caller prepare a segment, if none is ready, or a smaller one than is wanted. It
-    /// has the usual size. Only in place of one that is ready, and stays if there is no space, it
-    /// is made as large as a waiting group needs it.
+    /// Asks the caller to prepare a segment if none is ready, or if the prepared one is too small. A new
+    /// segment has the usual size. It is made as large as a waiting group needs only when it replaces a
+    /// prepared segment, which is kept if there is no space.
     ///
-    /// Leaders (`eager` false) do it only when none is ready, the current one is half full and the last attempt did not fail; the background earlier and
-    /// again. Answers how many bytes it is to have, and those of the one that is ready: until [`Core::finish_segment`] no group goes there.
+    /// Leaders (`eager` is false) prepare a segment only if none is ready, the current one is half full, and
+    /// the last attempt did not fail. The background thread does so earlier, and retries.
+    ///
+    /// Returns the requested size and the size of the segment that is already prepared. No group is assigned
+    /// to the latter until [`Core::finish_segment`].
     pub(super) fn begin_segment(&mut self, eager: bool) -> Option<(u64, u64)> {
         let usual = self.limits.segment_bytes;
         let bytes = if self.ready_bytes == 0 { usual } else { self.wanted_bytes.max(usual) };
         let may_succeed = self.unavailable.is_none() || self.made_bytes > 0;
         let soon = self.room_bytes < usual / 2 && may_succeed;
         let wanted = self.ready_bytes < bytes && (eager || soon && self.ready_bytes == 0);
-        // The forming group may have been given its place in the one that is ready.
+        // Space for the forming group may already be reserved in the prepared segment.
         let is_promised = self.forming.len() > GROUP_HEADER_BYTES
             && format::aligned(self.forming.len() as u64) > self.room_bytes;
         if !wanted || self.preparing || self.poisoned.is_some() || (is_promised && self.ready_bytes > 0) {
@@ -466,7 +475,8 @@ impl Core {
         Some((bytes, std::mem::take(&mut self.ready_bytes)))
     }
 
-    /// A segment of so many bytes is ready, 0 for none; `unavailable` says why it is not as large as it was to be.
+    /// Records that a segment of `ready_bytes` is prepared, or none if that is 0. `unavailable` is the reason
+    /// why it is smaller than requested.
     pub(super) fn finish_segment(&mut self, ready_bytes: u64, unavailable: Option<Error>) {
         (self.preparing, self.wanted_bytes) = (false, 0);
         (self.ready_bytes, self.made_bytes) = (ready_bytes, ready_bytes);
@@ -474,7 +484,8 @@ impl Core {
     }
 }
 
-/// Recovery's search for groups relies on records that have at least as many bytes as operations.
+/// Checks that a record has at least as many bytes as operations. Recovery relies on this when it searches
+/// for groups.
 fn plausible(record: &[u8], operations: u64) -> Result<u32> {
     match u32::try_from(operations) {
         Ok(count) if count > 0 && operations <= record.len() as u64 => Ok(count),

@@ -1,14 +1,16 @@
-//! The bytes of a segment: header, groups, records. Decoding checks every bound: the bytes come from a disk.
+//! The on-disk format of a segment: header, groups and records. Decoding checks all bounds, because data from
+//! disk may be corrupt.
 
 use crate::types::Sequence;
 
-/// Bytes of the header: a page of its own, so that no later write touches it.
+/// The size of the segment header. It has its own page, so that no later write touches it.
 pub(crate) const HEADER_BYTES: usize = 4096;
-/// Bytes before a group's records.
+/// The size of a group header.
 pub(crate) const GROUP_HEADER_BYTES: usize = 24;
-/// Bytes before a record's own.
+/// The size of a record header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 8;
-/// Groups start at multiples of this, so that a search for one after a bad place has few places to try.
+/// Groups start at multiples of this, so that a search for the next group after damage has fewer offsets to
+/// try.
 pub(crate) const ALIGNMENT: usize = 8;
 
 const MAGIC: &[u8; 8] = b"KVRMWAL\0";
@@ -19,38 +21,38 @@ const HEADER_USED_BYTES: usize = 56;
 /// wrote zeros there, still read the header.
 const RESERVED_END: usize = HEADER_USED_BYTES + 12;
 
-/// What a segment says of itself and of the one before it.
+/// The header of a segment, which also describes the previous segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    /// Its number, also in its name.
+    /// The segment's id, which is also in its file name.
     pub(crate) id: u64,
-    /// The number of the segment before it; 0 for the first.
+    /// The id of the previous segment, or 0 for the first.
     pub(crate) previous_id: u64,
-    /// Where the segment before it ends, in bytes from its start; 0 for the first.
+    /// The offset at which the previous segment ends, or 0 for the first.
     pub(crate) previous_end: u64,
-    /// The sequence of its first operation.
+    /// The sequence of the segment's first operation.
     pub(crate) first_sequence: Sequence,
-    /// Mixed into every checksum of its groups.
+    /// A value that is mixed into the checksum of every group in the segment.
     pub(crate) salt: u64,
     /// The length of the file, which was durable before the header was written; 0 if unknown.
     pub(crate) reserved_bytes: u64,
 }
 
-/// What the first page of a segment holds.
+/// The contents of the first page of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HeaderPage {
-    /// A header.
+    /// A valid header.
     Valid(SegmentHeader),
-    /// Nothing: created ahead and not used yet.
+    /// Only zeros: the segment was preallocated and is not used yet.
     Blank,
-    /// Neither; says what was found.
+    /// Invalid contents, with a description.
     Bad(String),
-    /// A header of a format not known here.
+    /// A header in an unknown format.
     UnknownFormat(u32),
 }
 
 impl SegmentHeader {
-    /// The header's page.
+    /// Encodes the header as a full page.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(HEADER_BYTES);
         page.extend_from_slice(MAGIC);
@@ -103,7 +105,7 @@ fn reserved_bytes(page: &[u8]) -> Option<u64> {
     u64_at(page, HEADER_USED_BYTES).filter(|_| is_whole)
 }
 
-/// Over everything but the checksum's own four bytes.
+/// Computes the checksum of the header, excluding the checksum field itself.
 fn header_checksum(used: &[u8]) -> u32 {
     let front = crc32c::crc32c(used.get(..12).unwrap_or_default());
     crc32c::crc32c_append(front, used.get(16..HEADER_USED_BYTES).unwrap_or_default())
@@ -112,18 +114,19 @@ fn header_checksum(used: &[u8]) -> u32 {
 /// The fixed part of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GroupHeader {
-    /// Bytes of the group: this header and the records, without what aligns the next group.
+    /// The size of this header and the records, excluding alignment padding.
     pub(crate) length: u32,
     /// See [`group_checksum`].
     pub(crate) checksum: u32,
-    /// The sequence of its first operation; of the next one to come in a group without records.
+    /// The sequence of the group's first operation. In a group without records, the next sequence to be
+    /// assigned.
     pub(crate) first_sequence: Sequence,
-    /// Everything up to here was synced when the group was formed.
+    /// The sequence up to which the log was synced when the group was formed.
     pub(crate) durable_seq: Sequence,
 }
 
 impl GroupHeader {
-    /// Reads the fixed part; `None` if `bytes` are too few.
+    /// Decodes a group header. Returns `None` if `bytes` is too short.
     pub(crate) fn decode(bytes: &[u8]) -> Option<GroupHeader> {
         Some(GroupHeader {
             length: u32_at(bytes, 0)?,
@@ -134,7 +137,7 @@ impl GroupHeader {
     }
 }
 
-/// The checksum of a whole group (its length is the slice's) being at `offset` of a segment with this salt.
+/// Computes the checksum of `group`, which is a whole group at `offset` in a segment with this salt.
 pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
     let mut index = [0; 16];
     index[..8].copy_from_slice(&salt.to_le_bytes());
@@ -144,7 +147,7 @@ pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
     crc32c::crc32c_append(checksum, group.get(8..).unwrap_or_default())
 }
 
-/// Fills in the fixed part of a group whose records already are behind [`GROUP_HEADER_BYTES`] free bytes.
+/// Fills in the header of a group whose records follow [`GROUP_HEADER_BYTES`] reserved bytes.
 pub(crate) fn seal_group(
     group: &mut [u8],
     salt: u64,
@@ -161,14 +164,16 @@ pub(crate) fn seal_group(
     group[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Appends a record to a forming group. Both numbers fit by the log's limits.
+/// Appends a record to a forming group. The log's limits ensure that its length and operation count fit into
+/// 32 bits.
 pub(crate) fn append_record(group: &mut Vec<u8>, record: &[u8], operations: u32) {
     group.extend_from_slice(&(record.len() as u32).to_le_bytes());
     group.extend_from_slice(&operations.to_le_bytes());
     group.extend_from_slice(record);
 }
 
-/// Takes the first record off `records`: its number of operations and its bytes. `None` if the framing is not one.
+/// Removes the first record from `records` and returns its operation count and bytes. Returns `None` if the
+/// framing is invalid.
 pub(crate) fn split_record<'a>(records: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let length = u32_at(records, 0)? as usize;
     let operations = u32_at(records, 4)?;
@@ -178,7 +183,7 @@ pub(crate) fn split_record<'a>(records: &mut &'a [u8]) -> Option<(u32, &'a [u8])
     Some((operations, record))
 }
 
-/// `bytes` rounded up to where the next group starts.
+/// Rounds `bytes` up to the alignment of groups.
 pub(crate) fn aligned(bytes: u64) -> u64 {
     bytes.next_multiple_of(ALIGNMENT as u64)
 }

@@ -1,4 +1,4 @@
-//! Reading a log around its damage: for checks and salvage. Nothing is changed.
+//! Reads a log while skipping its damaged parts, for checks and salvage. Modifies nothing.
 
 use super::reader::{FIRST_GROUP_AT, SegmentReader};
 use super::segments::{self, Segment};
@@ -7,8 +7,9 @@ use crate::fs::Fs;
 use crate::types::Sequence;
 use std::path::Path;
 
-/// Gives every whole record of every segment in `dir` to `replay`, in order, and answers what is damaged: segments that are missing from
-/// `needed_from` on, headers, groups. The log is known to have been durable up to `reaches`.
+/// Passes every intact record of every segment in `dir` to `replay`, in order. Returns the damage that was
+/// found: missing segments from `needed_from` on, bad headers and bad groups. The log is known to have been
+/// durable up to `reaches`.
 pub(crate) fn read_whole_records(
     fs: &dyn Fs,
     dir: &Path,
@@ -23,7 +24,8 @@ pub(crate) fn read_whole_records(
     for (index, segment) in segments.iter().enumerate() {
         let next = segments.get(index + 1).map(|next| next.header);
         let end = next.filter(|next| next.previous_id == segment.header.id).map(|next| next.previous_end);
-        // A segment that the next one does not follow was cut off, or the one between is missing: all that is whole counts.
+        // If the next segment does not link to this one, this one was cut off or a segment is missing. Its
+        // end is then unknown, so all intact groups are read.
         read_segment(fs, segment, (end, reaches), &mut damages, replay)?;
     }
     Ok(damages)
@@ -54,7 +56,7 @@ fn read_segment(
             }
             Err(bad) => bad,
         };
-        // In the newest segment a bad group that nothing proves durable is the torn end.
+        // In the newest segment, a bad group that is not known to have been durable is a torn tail.
         let torn = end.is_none() && next > reaches && reader.proof_of_durability(at, next)?.is_none();
         if torn {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The log: the state machine of [`Core`] under one short lock, and the writer behind it.
+//! The log, which combines the [`Core`] state machine, under a briefly held lock, with the segment writer.
 
 use super::commit::Commit;
 use super::core::{Core, GROUP_BYTES_MAX, Limits, Look, Work};
@@ -20,49 +20,52 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 
-/// The file in the log's folder that keeps a second store out.
+/// The lock file that keeps a second store from using the log directory.
 const LOCK_NAME: &str = "LOCK";
-/// On a nearly full device a segment has one part in so many of the usual size, or again of that.
+/// On a nearly full disk, the segment size is repeatedly divided by this number until a segment fits.
 const SMALL_PART: u64 = 16;
 const SMALL_BYTES_MIN: u64 = 16 << 10;
 
-/// How the log is kept.
+/// The configuration of the log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogSettings {
-    /// Bytes of a segment; raised to hold the largest group.
+    /// The size of a segment in bytes. It is raised if necessary to hold the largest group.
     pub(crate) segment_bytes: u64,
-    /// Bytes of the forming group, and so of the largest record. One more group of this size may be in writing.
+    /// The maximum size of the forming group, and thus of a record. A second group of this size may be in the
+    /// process of being written.
     pub(crate) buffer_bytes_max: usize,
-    /// What happens to segments that are not needed any more.
+    /// The retention policy for segments that are no longer needed.
     pub(crate) retention: WalRetention,
-    /// The lowest sequence that may be missing in the tables (1 if there are none): records from here on must be in the log. Earlier ones of
-    /// the same segment are replayed too.
+    /// The lowest sequence that may be missing from the tables, or 1 if there are none. The log must contain
+    /// all records from this sequence on. Earlier records in the same segment are replayed too.
     pub(crate) needed_from: Sequence,
-    /// The log reaches at least as far: what was put into tables, or was here at a clean shutdown, was durable.
+    /// The sequence that the log is known to reach: records that were flushed to tables or preceded a clean
+    /// shutdown were durable.
     pub(crate) reaches: Sequence,
-    /// The first sequence of a log without segments: 1, or more where the tables came without their log.
+    /// The first sequence of a log without segments. This is 1, or more if the tables were copied without
+    /// their log.
     pub(crate) begins_at: Sequence,
-    /// Space on the device that a segment of the full size leaves to others.
+    /// The disk space that must remain free after a full-size segment is created.
     pub(crate) reserve_bytes: u64,
 }
 
 impl LogSettings {
-    /// Whether a folder without segments is the whole log.
+    /// Returns whether a log without any segments is valid.
     pub(crate) fn may_be_empty(&self) -> bool {
         self.reaches.max(self.needed_from.saturating_sub(1)) < self.begins_at
     }
 }
 
-/// What the log takes on the device.
+/// The disk usage of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LogUsage {
     /// Segments with records, the current one included.
     pub(crate) segments: u64,
-    /// Their bytes.
+    /// The total size of these segments, in bytes.
     pub(crate) bytes: u64,
-    /// The first sequence of the oldest one.
+    /// The first sequence of the oldest segment.
     pub(crate) oldest: Sequence,
-    /// The first sequence of the newest one.
+    /// The first sequence of the newest segment.
     pub(crate) newest: Sequence,
     /// Bytes of all groups written since the log was opened.
     pub(crate) written_bytes: u64,
@@ -77,13 +80,13 @@ pub(crate) struct Log {
     reserve_bytes: u64,
     core: Mutex<Core>,
     writer: Mutex<Writer>,
-    /// Segments that are ready, put here before the core knows of them: one that the core has
-    /// promised to a leader, and the next.
+    /// The prepared segments, which are added here before the core learns of them: one that the core has
+    /// assigned to a leader, and the next.
     ready: Mutex<VecDeque<Prepared>>,
-    /// Held while a segment is made ready.
+    /// Held while a segment is being prepared.
     preparing: Mutex<()>,
     segments: Mutex<Segments>,
-    /// Copies of the core's watermarks, for looks without its lock.
+    /// Copies of the core's watermarks, which can be read without its lock.
     written: AtomicU64,
     synced: AtomicU64,
     acknowledged: AtomicU64,
@@ -95,17 +98,18 @@ pub(crate) struct Log {
 #[derive(Debug, Default)]
 struct Segments {
     sealed: Vec<SealedSegment>,
-    /// The first sequence of the current one.
+    /// The first sequence of the current segment.
     current_first: Option<Sequence>,
     next_id: u64,
 }
 
 impl Log {
-    /// Finds out where the log in the folder (created if missing) ends. What it holds is to be replayed, and a segment prepared ([`Log::prepare`]), before
-    /// anything is pushed. A full device is no obstacle: segments that were never used are removed, and pushes refused while there is no space for one.
+    /// Opens the log in `dir`, creating the directory if necessary, and finds its end. The caller must replay
+    /// the records and prepare a segment ([`Log::prepare`]) before pushing. This works on a full disk: unused
+    /// segments are removed, and pushes are rejected until there is space for a segment.
     ///
     /// # Errors
-    /// `Damaged` with file and offset, `Locked`, what the file system refused.
+    /// `Damaged` with file and offset, `Locked`, or an error of the file system.
     pub(crate) fn open(fs: Arc<dyn Fs>, dir: &Path, settings: &LogSettings) -> Result<(Arc<Log>, Stored)> {
         let lock = open_folder(&*fs, dir)?;
         let limits = limits(settings);
@@ -138,7 +142,7 @@ impl Log {
         Ok((log, stored))
     }
 
-    /// As [`Log::open`], and gives all records to `replay`.
+    /// Like [`Log::open`], but also passes all records to `replay`.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn open_replaying(
         fs: Arc<dyn Fs>,
@@ -152,10 +156,12 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Adds a record that takes `operations` (at least 1) sequence numbers to the forming group and answers the first of them. Never blocks.
+    /// Adds a record that takes `operations` (at least 1) sequence numbers to the forming group, and returns
+    /// the first of them. Never blocks.
     ///
     /// # Errors
-    /// All before a sequence is given: `Busy` when the buffer is full, `DiskFull`, `TooLarge`, `Poisoned`, `Closed`.
+    /// `Busy` when the buffer is full, `DiskFull`, `TooLarge`, `Poisoned`, `Closed`. No sequence is assigned
+    /// in these cases.
     pub(crate) fn push(&self, record: &[u8], operations: u64, durability: Durability) -> Result<Sequence> {
         self.push_as(record, operations, durability, false)
     }
@@ -175,10 +181,9 @@ impl Log {
         Ok(first)
     }
 
-    /// As [`Log::push`], but never `Busy`: makes space by writing the forming group on this thread,
-    /// or waits for the thread that does. For writers that can't retry. Nearly always there is
-    /// space: after [`Log::admission`] half of the buffer is free. What is larger than the buffer
-    /// gets a group for itself.
+    /// Like [`Log::push`], but never returns `Busy`, for writers that cannot retry. It makes space by writing
+    /// the forming group on this thread, or waits for the thread that does. That is rarely necessary, because
+    /// half of the buffer is free after [`Log::admission`]. The record may be larger than the buffer.
     ///
     /// # Errors
     /// As [`Log::push`], without `Busy`.
@@ -203,7 +208,7 @@ impl Log {
             core.want(last, Durability::Written);
         }
         if !self.lead() {
-            // Another one leads: until it has written, and handed its work back.
+            // Another thread is the leader. Wait until it has written its group and returned its work.
             drop(self.writer.lock());
             std::thread::yield_now();
         }
@@ -211,22 +216,23 @@ impl Log {
         drop(self.preparing.lock());
     }
 
-    /// Whether the forming group has space to spare. If it has not, it is to be written from here
-    /// on: the next [`Log::lead`] does it.
+    /// Checks that the forming group has space to spare. If it does not, the next [`Log::lead`] writes it.
     ///
     /// # Errors
-    /// `Busy` when half of the buffer is taken, or no segment is ready for it; `DiskFull` and `Io` of why there is none.
+    /// `Busy` when half of the buffer is used or no segment is ready for it; `DiskFull` or `Io` if preparing
+    /// a segment failed.
     pub(crate) fn admission(&self) -> Result<()> {
         self.core.lock().admission()
     }
 
-    /// The wait for everything up to `last` to be as safe as `durability` says: for a write, or for a read that rests on one.
+    /// Returns a commit that resolves when all writes up to `last` have reached `durability`. Used for
+    /// writes, and for reads that depend on them.
     pub(crate) fn commit(self: &Arc<Self>, last: Sequence, durability: Durability) -> Commit {
         Commit::new(self.clone(), last, durability)
     }
 
-    /// If a caller waits for a group without a leader: writes it on this thread, and syncs it if
-    /// that is asked for. Whether it did something.
+    /// If a caller is waiting for a group without a leader, writes the group on this thread, and syncs it if
+    /// requested. Returns whether there was such a group.
     pub(crate) fn lead(&self) -> bool {
         let Some(work) = self.core.lock().begin() else { return false };
         self.carry_out(work);
@@ -234,8 +240,9 @@ impl Log {
         true
     }
 
-    /// The background's turn, at least once a second: syncs what was only written or buffered, keeps a segment ready, and puts the durability
-    /// of the last group on disk when the log is idle.
+    /// Performs background maintenance, and must be called at least once a second. Syncs data that was only
+    /// written or buffered, prepares the next segment, and, if the log is idle, records on disk that the last
+    /// group is durable.
     pub(crate) fn maintain(&self) {
         let idle = {
             let mut core = self.core.lock();
@@ -250,32 +257,34 @@ impl Log {
         }
     }
 
-    /// The last sequence that was handed to the operating system.
+    /// Returns the last sequence that was handed to the operating system.
     pub(crate) fn written(&self) -> Sequence {
         self.written.load(Ordering::Acquire)
     }
 
-    /// The last sequence that survives power loss.
+    /// Returns the last sequence that survives a power failure.
     pub(crate) fn synced(&self) -> Sequence {
         self.synced.load(Ordering::Acquire)
     }
 
-    /// The last sequence that was acknowledged in its class: what readers may see after poison.
+    /// Returns the last sequence that was acknowledged at its requested durability. Readers of a poisoned
+    /// store see nothing later.
     pub(crate) fn acknowledged(&self) -> Sequence {
         self.acknowledged.load(Ordering::Acquire)
     }
 
-    /// Whether a write or sync failed. No caller gets the error before this answers true.
+    /// Returns whether a write or sync has failed. This becomes true before any caller gets the error.
     pub(crate) fn is_poisoned(&self) -> bool {
         self.poisoned.load(Ordering::Acquire)
     }
 
-    /// Why the log is poisoned.
+    /// Returns the reason why the log is poisoned, if it is.
     pub(crate) fn poison_reason(&self) -> Option<Arc<str>> {
         self.core.lock().poisoned()
     }
 
-    /// Poisons the log for a failure elsewhere (the manifest's): no write is taken or acknowledged any more.
+    /// Poisons the log because of an external failure, namely of the manifest. No further write is accepted
+    /// or acknowledged.
     pub(crate) fn poison(&self, reason: &str) {
         let mut wakers = Vec::new();
         let mut core = self.core.lock();
@@ -290,10 +299,10 @@ impl Log {
         self.core.lock().out_of_space()
     }
 
-    /// Frees the segments all of whose records are below `watermark`, the current one apart.
+    /// Removes the segments whose records are all below `watermark`, except the current one.
     ///
     /// # Errors
-    /// What the file system refused; the rest is freed at the next call.
+    /// An error of the file system. The remaining segments are removed by the next call.
     pub(crate) fn release_below(&self, watermark: Sequence) -> Result<()> {
         if self.retention == WalRetention::All {
             return Ok(());
@@ -304,13 +313,15 @@ impl Log {
                 segment.last >= watermark
                     && !(is_mutated(Mutation::SegmentFreedTooEarly) && segment.first <= watermark)
             });
-            // Until the first write of this life, the newest one alone knows the next sequence.
+            // Until the first write after opening, only the newest segment records the next sequence, so it
+            // must be kept.
             let newest = usize::from(segments.current_first.is_none());
             let freeable = segments.sealed.len().saturating_sub(newest);
             let count = needed.unwrap_or(freeable).min(freeable);
             segments.sealed.drain(..count).collect::<Vec<_>>().into_iter()
         };
-        // Not under the lock: the leader needs it. A removal that power loss undoes does no harm: recovery reads from the segment it needs.
+        // Remove files outside the lock, which the leader needs. It is harmless if a power failure undoes a
+        // removal, because recovery starts at the segment that it needs.
         while let Some(segment) = freed.next() {
             if let Err(error) = self.fs.remove(&segment.path) {
                 let error = Error::io("remove", &segment.path, error);
@@ -323,13 +334,13 @@ impl Log {
     }
 
     #[cfg(test)]
-    /// The next group goes to a new segment, so that this one can be freed once all of it is in tables.
+    /// Makes the next group go to a new segment, so that the current one can be freed once it is flushed.
     pub(crate) fn rotate(&self) {
         self.prepare(true);
         self.core.lock().rotate();
     }
 
-    /// What the log takes on the device.
+    /// Returns the disk usage of the log.
     pub(crate) fn usage(&self) -> LogUsage {
         let segments = self.segments.lock();
         let current = segments.current_first.map_or(0, |_| self.segment_bytes);
@@ -345,7 +356,7 @@ impl Log {
         }
     }
 
-    /// Refuses further pushes, makes everything durable and says so on disk.
+    /// Rejects further pushes, makes everything durable, and records that on disk.
     ///
     /// # Errors
     /// `Poisoned`.
@@ -360,7 +371,7 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a group without records: it says on disk that everything before it is durable.
+    /// Writes a marker: a group without records, which proves that all earlier groups are durable.
     fn mark(&self) {
         let work = self.core.lock().begin_marker();
         if let Some(work) = work {
@@ -394,8 +405,8 @@ impl Log {
         writer.run(work)
     }
 
-    /// Makes a segment ready if none is, or in place of a smaller one than is wanted. Where one of the usual size would take the reserve of the device
-    /// it is a small one: space for writes that free space.
+    /// Prepares a segment if none is ready or the prepared one is too small. If a full-size segment would use
+    /// up the disk reserve, prepares a small one, so that deletions can still be logged.
     pub(crate) fn prepare(&self, eager: bool) {
         let Some((wanted_bytes, ready_bytes)) = self.core.lock().begin_segment(eager) else { return };
         let _preparing = self.preparing.lock();
@@ -412,7 +423,7 @@ impl Log {
                 let before_last = ready.len().saturating_sub(2);
                 let smaller = ready.remove(before_last);
                 drop(ready);
-                // What can't be removed now is removed as unused when the store is opened.
+                // If the removal fails, the next open removes the segment as unused.
                 smaller.into_iter().for_each(|smaller| drop(self.fs.remove(&smaller.path)));
                 (wanted_bytes, None)
             }
@@ -443,7 +454,7 @@ impl Log {
         Ok(())
     }
 
-    /// Copies the watermarks; under the core's lock, so that they only rise.
+    /// Copies the watermarks. The core's lock must be held, so that the copies never decrease.
     fn publish(&self, core: &Core) {
         let marks = core.watermarks();
         self.written.store(marks.written, Ordering::Release);
@@ -462,7 +473,8 @@ impl Log {
         outcome
     }
 
-    /// One whose write is buffered need not wait; when the buffer is half full it writes it, or the next ones would find no space.
+    /// Makes a `Buffered` writer, which never has to wait, write the buffer when it is half full. Otherwise
+    /// later writers would find no space.
     pub(super) fn relieve(&self, durability: Durability) {
         if durability == Durability::Buffered && self.core.lock().half_full() {
             self.lead();
@@ -488,7 +500,8 @@ impl Log {
         look
     }
 
-    /// A commit is dropped before its end: if it had been woken to lead, another caller is.
+    /// Removes a commit that was dropped before it resolved. If it had been woken to lead, another waiter is
+    /// woken instead.
     pub(super) fn forget(&self, ticket: Ticket) {
         let mut wakers = Vec::new();
         let mut core = self.core.lock();
@@ -504,7 +517,7 @@ fn limits(settings: &LogSettings) -> Limits {
     Limits { segment_bytes: settings.segment_bytes.max(largest), buffer_bytes_max }
 }
 
-/// Creates the folder if need be, its name durable, and locks it.
+/// Durably creates the directory if necessary, and locks it.
 fn open_folder(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn Send + Sync>> {
     make_dir(fs, dir)?;
     let path = dir.join(LOCK_NAME);

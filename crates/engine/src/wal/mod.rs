@@ -14,15 +14,17 @@
 //! record: length u32 · operations u32 · bytes
 //! ```
 //!
-//! Numbers are little-endian. A checksum is CRC-32C over salt, offset in the file and the group without the checksum itself, so that neither
-//! bytes of another segment nor a group from another place pass for the right ones.
+//! Numbers are little-endian. A group's checksum is the CRC-32C of the salt, the file offset, and the group
+//! without its checksum field. Data from another segment or another offset is therefore detected as invalid.
 //!
-//! **Order of durability.** A segment's header is written only after everything before it is synced, and synced before its first group is
-//! written. So a header settles where the segment before it ends, and only the newest segment can have a torn end.
+//! **Order of durability.** A segment's header is written only after all earlier segments are synced, and is
+//! synced before its first group is written. A header therefore fixes the end of the previous segment, and
+//! only the newest segment can have a torn tail.
 //!
-//! **Recovery.** A bad group starting at sequence *s* in the newest segment is damage if any later valid group says `durable_seq ≥ s`: then it
-//! had been synced. Else it is the torn end of what a crash interrupted, and everything behind it is void. Old segments are never appended
-//! to: the next one names the end that recovery found.
+//! **Recovery.** A bad group starting at sequence *s* in the newest segment is damage if any later valid
+//! group has `durable_seq ≥ s`, which proves that it had been synced. Otherwise it is a tail torn by a crash,
+//! and everything after it is discarded. Old segments are never appended to; the header of the next segment
+//! records the end that recovery found.
 
 mod catalog;
 mod commit;

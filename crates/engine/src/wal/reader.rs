@@ -1,4 +1,4 @@
-//! Reading a segment: group by group, and the search behind a bad one.
+//! Reads a segment group by group, and searches for valid groups after a bad one.
 
 use super::format::{self, ALIGNMENT, GROUP_HEADER_BYTES, GroupHeader, HEADER_BYTES, group_checksum};
 use super::segments::{Segment, read_some};
@@ -8,35 +8,35 @@ use crate::fs::{File, Fs};
 use crate::types::Sequence;
 use std::sync::Arc;
 
-/// Bytes read at once, unless a group is larger.
+/// The size of a read, unless a group is larger.
 const WINDOW_BYTES: usize = 1 << 20;
-/// The search for later groups skips zeros in pieces of this size.
+/// The search for later groups skips zeros in chunks of this size.
 const ZERO_PIECE_BYTES: u64 = 4096;
 
-/// A group whose checksum is right for its place.
+/// A group whose checksum is valid for its offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Group {
     pub(super) header: GroupHeader,
-    /// Where it is.
+    /// The offset of the group in the segment.
     pub(super) offset: u64,
 }
 
 impl Group {
-    /// Where the next group starts.
+    /// Returns the offset of the next group.
     pub(super) fn end(&self) -> u64 {
         format::aligned(self.offset + u64::from(self.header.length))
     }
 }
 
-/// What is found where a group should begin.
+/// A description of invalid data at an offset where a group should begin.
 #[derive(Debug)]
 pub(super) struct BadGroup {
     pub(super) found: String,
-    /// Nothing was written there.
+    /// Whether nothing was written at the offset.
     pub(super) blank: bool,
 }
 
-/// Reads one segment by way of a window that moves over it.
+/// Reads one segment through a sliding window.
 pub(super) struct SegmentReader {
     pub(super) segment: Segment,
     file: Arc<dyn File>,
@@ -51,7 +51,8 @@ impl SegmentReader {
         Ok(SegmentReader { segment, file, window: Vec::new(), window_at: 0 })
     }
 
-    /// Up to `len` bytes at `offset`; fewer at the end of the file. Never more memory than the file has bytes.
+    /// Returns `len` bytes at `offset`, or fewer at the end of the file. Never allocates more than the size
+    /// of the file.
     fn bytes(&mut self, offset: u64, len: usize) -> Result<&[u8]> {
         let left = self.segment.file_bytes.saturating_sub(offset);
         let len = len.min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -72,12 +73,12 @@ impl SegmentReader {
         Ok(self.window.get(start..end).unwrap_or_default())
     }
 
-    /// Drops what was read: the device is asked again.
+    /// Discards the window, so that the data is read from the file again.
     pub(super) fn forget(&mut self) {
         self.window.clear();
     }
 
-    /// The group at `offset`, or why there is none.
+    /// Returns the group at `offset`, or the reason why there is none.
     pub(super) fn group_at(&mut self, offset: u64) -> Result<std::result::Result<Group, BadGroup>> {
         let bad = |found: String| Ok(Err(BadGroup { found, blank: false }));
         let salt = self.segment.header.salt;
@@ -99,7 +100,7 @@ impl SegmentReader {
         Ok(Ok(Group { header, offset }))
     }
 
-    /// Gives each record of the group to `replay` and answers the sequence after the last one.
+    /// Passes each record of the group to `replay` and returns the sequence after the last one.
     pub(super) fn records(
         &mut self,
         group: Group,
@@ -121,17 +122,19 @@ impl SegmentReader {
         Ok(sequence)
     }
 
-    /// Looks behind the bad group at `bad` for a valid one which says that sequence `first` was durable; where it is.
+    /// Searches after the bad group at `bad` for a valid group that proves that sequence `first` was durable.
+    /// Returns its offset.
     pub(super) fn proof_of_durability(&mut self, bad: u64, first: Sequence) -> Result<Option<u64>> {
         self.search(bad, first, |header| header.durable_seq >= first)
     }
 
-    /// Looks behind the bad group at `bad`, which began at sequence `first`, for the next valid one.
+    /// Returns the offset of the next valid group after the bad group at `bad`, which began at sequence
+    /// `first`.
     pub(super) fn next_group(&mut self, bad: u64, first: Sequence) -> Result<Option<u64>> {
         self.search(bad, first, |header| header.first_sequence >= first)
     }
 
-    /// Bytes from `at` to the last one that is not zero.
+    /// Returns the number of bytes from `at` to the last non-zero byte.
     pub(super) fn used_bytes(&mut self, at: u64) -> Result<u64> {
         let (mut piece_at, mut end) = (at, at);
         while piece_at < self.segment.file_bytes {
@@ -148,15 +151,15 @@ impl SegmentReader {
         Ok(end - at)
     }
 
-    /// How many operations can be counted behind a bad group at `bad`, which began at sequence
-    /// `first`: those of complete groups after it, or else those whose records in the bad one are
-    /// still framed.
+    /// Counts the operations that are lost with the bad group at `bad`, which began at sequence `first`. Uses
+    /// the complete groups after it or, if there are none, the records of the bad group whose framing is
+    /// intact.
     pub(super) fn operations_behind(&mut self, bad: u64, first: Sequence) -> Result<u64> {
         let (mut at, mut next) = (bad, first);
         while let Some(later) = self.next_group(at, next)? {
             let Ok(group) = self.group_at(later)? else { break };
             next = self.records(group, &mut |_, _| Ok(()))?;
-            // The search begins behind the place that it is given.
+            // The search starts after the given offset.
             at = group.end() - ALIGNMENT as u64;
         }
         if next > first {
@@ -188,7 +191,7 @@ impl SegmentReader {
             if offset.is_multiple_of(ZERO_PIECE_BYTES) {
                 let piece = self.bytes(offset, ZERO_PIECE_BYTES as usize)?;
                 if is_zero(piece) {
-                    // A group's length is in its first bytes and is not zero.
+                    // A group starts with its length, which is not zero.
                     offset += ZERO_PIECE_BYTES;
                     continue;
                 }
@@ -201,7 +204,8 @@ impl SegmentReader {
         Ok(None)
     }
 
-    /// Whether what is at `offset` could be a group that is sought: the cheap tests before the checksum.
+    /// Returns whether the data at `offset` could be a matching group, using only checks that are cheaper
+    /// than the checksum.
     fn may_be_group(
         &mut self,
         offset: u64,
@@ -221,8 +225,8 @@ impl SegmentReader {
             && header.first_sequence - first <= self.segment.file_bytes)
     }
 
-    /// Writes the header and the bytes in `from..to` once more and syncs them: after a failed sync the system may hold them in memory as if
-    /// they were on the device.
+    /// Rewrites and syncs the header and the bytes in `from..to`. After a failed sync, the operating system
+    /// may keep them in memory as if they were on the device.
     pub(super) fn make_durable(&mut self, fs: &dyn Fs, from: u64, to: u64) -> Result<()> {
         let path = self.segment.path.clone();
         let file = fs.open(&path, true).map_err(|error| Error::io("open", &path, error))?;
@@ -231,7 +235,8 @@ impl SegmentReader {
         write(&self.segment.header.encode(), 0)?;
         let mut at = from;
         while at < to {
-            // Only what was just seen to be whole is written: a misread must not become damage.
+            // Rewrite only groups that were just verified, so that a misread does not become permanent
+            // damage.
             let group = self.group_at(at)?.map_err(|bad| {
                 Error::damaged(&path, at, "the group that was there a moment ago", bad.found)
             })?;
@@ -242,5 +247,5 @@ impl SegmentReader {
     }
 }
 
-/// Where the groups of a segment begin.
+/// The offset of the first group in a segment.
 pub(super) const FIRST_GROUP_AT: u64 = HEADER_BYTES as u64;

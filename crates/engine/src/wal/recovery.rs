@@ -1,4 +1,4 @@
-//! What the log holds when a store is opened: first where it ends, then its records.
+//! Log recovery: finds the end of the log, then replays its records.
 
 use super::log::LogSettings;
 use super::reader::{BadGroup, FIRST_GROUP_AT, Group, SegmentReader};
@@ -11,47 +11,47 @@ use crate::types::Sequence;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-/// What recovery found.
+/// The result of recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Recovered {
     /// The sequence that the next operation gets.
     pub(crate) next_sequence: Sequence,
-    /// Records given to `replay`.
+    /// The number of records passed to `replay`.
     pub(crate) records: u64,
-    /// Their bytes.
+    /// The total size of those records, in bytes.
     pub(crate) record_bytes: u64,
-    /// What a crash left behind the last whole group.
+    /// The torn tail that a crash left after the last complete group.
     pub(crate) torn: Option<Torn>,
 }
 
-/// Bytes behind the last whole group of the log that are no whole group themselves. No later group proves that they were synced, so that they
-/// count as what a crash interrupted, and are void.
+/// A torn tail: invalid bytes after the last complete group of the log. No later group proves that they were
+/// synced, so they are treated as a write that a crash interrupted, and are discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Torn {
     pub(crate) path: PathBuf,
-    /// Where they begin.
+    /// The offset at which the tail begins.
     pub(crate) offset: u64,
-    /// How many they are, without the zeros behind them.
+    /// The length of the tail, excluding trailing zeros.
     pub(crate) bytes: u64,
-    /// Operations that can still be counted among them: at least so many were dropped.
+    /// The number of operations that can still be counted in the tail. At least this many were dropped.
     pub(crate) operations: u64,
 }
 
-/// A log whose end is known. Its records were not given to anything yet.
+/// A log whose end is known and whose records have not been replayed yet.
 pub(crate) struct Stored {
     segments: Vec<Settled>,
     next_sequence: Sequence,
     torn: Option<Torn>,
 }
 
-/// A segment, and where its groups end.
+/// A segment and the offset at which its groups end.
 struct Settled {
     segment: Segment,
     end: u64,
     last: Sequence,
 }
 
-/// Reads the log as an opening would, and changes nothing.
+/// Reads the log as opening the store would, but modifies nothing.
 pub(crate) fn inspect(
     fs: &dyn Fs,
     dir: &Path,
@@ -63,11 +63,11 @@ pub(crate) fn inspect(
 }
 
 impl Stored {
-    /// Finds the end of the log: headers say where all segments but the newest end. What the newest holds is made durable (`writable`) before
-    /// anything rests on it.
+    /// Finds the end of the log. The headers record where all segments but the newest end. If `writable` is
+    /// set, the contents of the newest segment are made durable before anything depends on them.
     ///
     /// # Errors
-    /// `Damaged`, also if the log ends before what is known to have been durable.
+    /// `Damaged`, including when the log ends before a sequence that is known to have been durable.
     pub(super) fn settle(
         fs: &dyn Fs,
         dir: &Path,
@@ -89,7 +89,8 @@ impl Stored {
             };
             stored.segments.push(Settled { segment, end, last });
         }
-        // Also where a flipped bit made a torn end of it: without the rest of a batch, the part of it in tables would be half a batch.
+        // This also catches a flipped bit that looks like a torn tail. Without the rest of a batch, the part
+        // that is already in tables would break atomicity.
         let reaches = settings.reaches.max(settings.needed_from.saturating_sub(1));
         if stored.next_sequence <= reaches {
             let found = format!("a log that ends before sequence {}", stored.next_sequence);
@@ -99,7 +100,7 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Where the newest segment ends, and the sequence behind it.
+    /// Returns the end offset of the newest segment and the next sequence.
     fn find_end(&mut self, fs: &dyn Fs, segment: &Segment, writable: bool) -> Result<(u64, Sequence)> {
         let mut reader = SegmentReader::open(fs, segment.clone())?;
         let mut unproven = Unproven::default();
@@ -118,18 +119,18 @@ impl Stored {
         Ok((at, next))
     }
 
-    /// The sequence before the first record.
+    /// Returns the sequence before the first record.
     pub(crate) fn before_first(&self) -> Sequence {
         let first = self.segments.first().map(|settled| settled.segment.header.first_sequence);
         first.unwrap_or(self.next_sequence).saturating_sub(1)
     }
 
-    /// The sequence that the next operation gets.
+    /// Returns the sequence of the next operation.
     pub(crate) fn next_sequence(&self) -> Sequence {
         self.next_sequence
     }
 
-    /// The segments as the log keeps them, oldest first.
+    /// Returns the segments as `SealedSegment`s, oldest first.
     pub(super) fn sealed(&self) -> impl Iterator<Item = SealedSegment> {
         self.segments.iter().map(|Settled { segment, end, last }| SealedSegment {
             id: segment.header.id,
@@ -141,10 +142,11 @@ impl Stored {
         })
     }
 
-    /// Gives every record to `replay`, in order.
+    /// Passes every record to `replay`, in order.
     ///
     /// # Errors
-    /// `Damaged` for a group that is not whole: all of them are known to have been durable. What `replay` answered.
+    /// `Damaged` for an invalid group, since all groups are known to have been durable. Any error from
+    /// `replay`.
     pub(crate) fn replay(
         &self,
         fs: &dyn Fs,
@@ -173,7 +175,7 @@ impl Stored {
         Ok(Recovered { next_sequence: self.next_sequence, records, record_bytes, torn: self.torn.clone() })
     }
 
-    /// Whether a segment begins where the one before it ended.
+    /// Checks that a segment begins where the previous one ended.
     fn check_link(&self, index: usize, expected: Sequence) -> Result<()> {
         let Some(Settled { segment, .. }) = self.segments.get(index) else { return Ok(()) };
         let header = &segment.header;
@@ -193,8 +195,9 @@ impl Stored {
     }
 }
 
-/// Shows `each` the groups of a segment, up to `end` or to the first that is not whole. `each` answers the sequence behind a group. Answers where
-/// it stopped, and what is there if that is not the end.
+/// Calls `each` for the groups of a segment, up to `end` or the first invalid group. `each` returns the
+/// sequence after its group. Returns the offset at which reading stopped, and the invalid group if there is
+/// one.
 fn read_groups(
     reader: &mut SegmentReader,
     end: Option<u64>,
@@ -223,14 +226,15 @@ fn read_groups(
         if read_again {
             return Ok((at, Some(bad)));
         }
-        // What a device misread once is not the end of the log.
+        // Read again, so that a transient misread is not taken for the end of the log.
         read_again = true;
         reader.forget();
     }
     Ok((at, None))
 }
 
-/// What the newest segment holds at `at`, where a group that begins at sequence `first` should be: damage, the torn end of a crash, or nothing.
+/// Classifies the data at `at` in the newest segment, where a group starting at sequence `first` should be,
+/// as damage, a torn tail, or unused space.
 fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup) -> Result<Option<Torn>> {
     let path = reader.segment.path.clone();
     if let Some(proof) = reader.proof_of_durability(at, first)? {
@@ -245,7 +249,8 @@ fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup
     Ok(Some(Torn { path, offset: at, bytes, operations: reader.operations_behind(at, first)? }))
 }
 
-/// Tables that came without their log begin a new one: older records are another store's, the one that they were taken of as a rule.
+/// Rejects a log with records before `begins_at`. Tables that were copied without their log start a new one,
+/// so older records belong to another store, usually the source of the copy.
 fn refuse_foreign(dir: &Path, begins_at: Sequence, chain: &Chain) -> Result<()> {
     let segments = chain.older.iter().chain(&chain.live);
     let Some(foreign) = segments.map(|segment| segment.header.first_sequence).find(|&at| at < begins_at)
@@ -259,10 +264,10 @@ fn refuse_foreign(dir: &Path, begins_at: Sequence, chain: &Chain) -> Result<()> 
     )))
 }
 
-/// The groups at the end of which no later group says that they were synced.
+/// The last groups of a segment, which no later group proves to be synced.
 #[derive(Debug, Default)]
 struct Unproven {
-    /// Where each is, and the sequence after its last.
+    /// The offset of each group and the sequence after its last operation.
     groups: VecDeque<(u64, Sequence)>,
 }
 

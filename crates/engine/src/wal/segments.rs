@@ -1,4 +1,4 @@
-//! The folder of segments: their names, and which of them hold what recovery needs.
+//! The log directory: names and creates segments, and finds those that recovery needs.
 
 use super::format::{FORMAT, HEADER_BYTES, HeaderPage, SegmentHeader};
 use crate::error::{Error, Result};
@@ -18,24 +18,24 @@ const BODY_LOOK_BYTES: usize = 64 * 1024;
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub(super) file_bytes: u64,
 }
 
-/// What the folder holds.
+/// The segments in the log directory.
 #[derive(Debug, Default)]
 pub(super) struct Chain {
-    /// The segments that hold what is needed, oldest first, each naming the one before it.
+    /// The segments with needed records, oldest first. Each links to the previous one.
     pub(super) live: Vec<Segment>,
-    /// Older ones, oldest first.
+    /// Older segments, oldest first.
     pub(super) older: Vec<Segment>,
-    /// Created ahead and never used, or cut off by a crash before anything was in them.
+    /// Segments that were preallocated and never used, or that a crash cut off before they had any records.
     pub(super) void: Vec<PathBuf>,
-    /// The highest number any name has.
+    /// The highest id in any file name.
     pub(super) highest_id: u64,
 }
 
-/// The path of segment `id`.
+/// Returns the path of segment `id`.
 pub(super) fn segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:012}.wal"))
 }
@@ -49,7 +49,7 @@ fn segment_id(name: &str) -> Option<u64> {
 /// Reads the headers in `dir` and finds the segments that hold every record from sequence `needed_from` on.
 ///
 /// # Errors
-/// Damage, if a segment is missing or its header is unusable though something was written behind it.
+/// `Damaged` if a segment is missing, or if its header is unusable although data was written after it.
 pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<Chain> {
     let mut chain = Chain::default();
     let mut valid = BTreeMap::new();
@@ -67,8 +67,9 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     }
     let newest = valid.keys().next_back().copied().unwrap_or(0);
     for (id, path, unusable) in unusable {
-        // A header is synced before the first group is written, so an unusable one in front of something was usable once. One that is
-        // older than a valid segment was void already when that one was begun, or the chain will miss it.
+        // A header is synced before the first group is written, so an unusable header that is followed by
+        // data was once valid. If a newer valid segment exists, this one was either already unused when that
+        // was started, or `link` reports it as missing.
         if id > newest && unusable.body_used {
             return Err(Error::damaged(&path, 0, "the header of a log segment", unusable.found));
         }
@@ -91,7 +92,7 @@ fn check_length(segment: &Segment) -> Result<()> {
     Err(Error::damaged(&segment.path, found, expected, "the end of the file: it was truncated"))
 }
 
-/// All segments in `dir` whose header can be read, oldest first.
+/// Returns all segments in `dir` that have a valid header, oldest first.
 pub(super) fn all_valid(fs: &dyn Fs, dir: &Path) -> Result<Vec<Segment>> {
     let mut valid = BTreeMap::new();
     for entry in fs.list(dir).map_err(|error| Error::io("list", dir, error))? {
@@ -106,7 +107,7 @@ pub(super) fn all_valid(fs: &dyn Fs, dir: &Path) -> Result<Vec<Segment>> {
     Ok(valid.into_values().collect())
 }
 
-/// Takes out of `valid` the segments from the one that holds `needed_from` to the newest.
+/// Removes from `valid` and returns the segments from the one that holds `needed_from` to the newest.
 fn link(
     dir: &Path,
     valid: &mut BTreeMap<u64, Segment>,
@@ -172,28 +173,29 @@ fn read_header(
     };
     let mut body = vec![0; BODY_LOOK_BYTES];
     let read = read_some(&*file, path, &mut body, HEADER_BYTES as u64)?;
-    // A header is written only into a file of full length, so a part of one is the rest of a truncated segment.
+    // A header is written only into a file of full length, so a partial header means that the segment was
+    // truncated.
     let is_truncated = page.len() < HEADER_BYTES && page.iter().any(|&byte| byte != 0);
     let body_used = is_truncated || body.iter().take(read).any(|&byte| byte != 0);
     Ok(Err(Unusable { found, body_used }))
 }
 
-/// Reads what there is at `offset`.
+/// Reads as many bytes as are available at `offset`.
 pub(super) fn read_some(file: &dyn File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<usize> {
     file.read_at(buffer, offset).map_err(|error| Error::io("read", path, error))
 }
 
-/// A segment that is ready: its space reserved, its name and length durable.
+/// A prepared segment: its space is allocated, and its name and length are durable.
 pub(super) struct Prepared {
     pub(super) id: u64,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
 }
 
-/// Creates segment `id`. Nothing is left of it if that fails.
+/// Creates segment `id`. On failure, the file is removed.
 ///
 /// # Errors
-/// `DiskFull` if there is no space for it, else what the system said.
+/// `DiskFull` if there is no space for it, otherwise the error of the file system.
 pub(super) fn prepare(fs: &dyn Fs, dir: &Path, id: u64, segment_bytes: u64) -> Result<Prepared> {
     let path = segment_path(dir, id);
     let full = |error: std::io::Error, action| match error.kind() {
@@ -216,7 +218,7 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, id: u64, segment_bytes: u64) -> R
     match reserved {
         Ok(()) => Ok(Prepared { id, path, file }),
         Err(error) => {
-            // What can't be removed now is removed as unused when the store is opened.
+            // If the removal fails, the next open removes the segment as unused.
             let _ = fs.remove(&path);
             Err(error)
         }

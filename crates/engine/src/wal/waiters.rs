@@ -1,9 +1,10 @@
-//! Callers that wait for the log: a slot for each waiting [`Commit`](super::Commit).
+//! The callers that wait for the log, with one slot for each waiting [`Commit`](super::Commit).
 
 use crate::types::{Durability, Sequence};
 use std::task::Waker;
 
-/// A waiting commit's place. Its owner gives it back with [`Waiters::remove`], also after it was woken.
+/// The slot index of a waiting commit. Its owner must release it with [`Waiters::remove`], even after being
+/// woken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ticket(usize);
 
@@ -11,11 +12,11 @@ pub(super) struct Ticket(usize);
 struct Waiter {
     sequence: Sequence,
     durability: Durability,
-    /// Taken when the wait is over.
+    /// The waker, which is taken when the wait is over.
     waker: Option<Waker>,
 }
 
-/// The waiting commits. As many slots as ever waited at once; none is allocated after that.
+/// The waiting commits. Slots are reused, so their number is the peak number of concurrent waiters.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     slots: Vec<Option<Waiter>>,
@@ -34,7 +35,7 @@ impl Waiters {
         Ticket(self.slots.len() - 1)
     }
 
-    /// The commit is now to be woken by `waker`.
+    /// Replaces the waker of a commit.
     pub(super) fn update(&mut self, ticket: Ticket, waker: &Waker) {
         if let Some(Some(waiter)) = self.slots.get_mut(ticket.0)
             && !waiter.waker.as_ref().is_some_and(|old| old.will_wake(waker))
@@ -43,14 +44,14 @@ impl Waiters {
         }
     }
 
-    /// Drops a commit.
+    /// Removes a commit and frees its slot.
     pub(super) fn remove(&mut self, ticket: Ticket) {
         if self.slots.get_mut(ticket.0).and_then(Option::take).is_some() {
             self.free.push(ticket.0);
         }
     }
 
-    /// Moves the wakers of all whose wait is over into `wakers`.
+    /// Moves the wakers of all commits that are done into `wakers`.
     pub(super) fn take_done(
         &mut self,
         mut done: impl FnMut(Sequence, Durability) -> bool,
@@ -63,7 +64,7 @@ impl Waiters {
         }
     }
 
-    /// A caller whose wait is not over.
+    /// Returns the waker of any commit that is still waiting.
     pub(super) fn any_waiting(&self) -> Option<&Waker> {
         self.slots.iter().flatten().find_map(|waiter| waiter.waker.as_ref())
     }

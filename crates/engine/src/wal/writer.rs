@@ -1,4 +1,4 @@
-//! Writes groups into segments, and frees segments that are not needed any more.
+//! Writes groups into segments, and switches from one segment to the next.
 
 use super::core::Work;
 use super::format::{self, SegmentHeader};
@@ -11,11 +11,12 @@ use crate::types::Sequence;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Zeros are written so far ahead of small groups.
+/// The number of zeros that are written ahead of small groups.
 const ZEROED_BYTES: u64 = 256 << 10;
-/// A sync of more than this gains less by zeros than it costs to write its bytes twice.
+/// The maximum size of a small sync. For larger syncs, writing the bytes twice costs more than the zeros
+/// save.
 const SMALL_SYNC_BYTES_MAX: u64 = 32 << 10;
-/// After so many small syncs in a row more of them are expected.
+/// After this many small syncs in a row, more are expected.
 const SMALL_SYNCS_MIN: u32 = 16;
 
 /// A segment that is not written to any more.
@@ -24,16 +25,16 @@ pub(super) struct SealedSegment {
     pub(super) id: u64,
     pub(super) path: PathBuf,
     pub(super) first: Sequence,
-    /// The sequence of its last operation; below its first if it has none.
+    /// The sequence of the last operation, or less than `first` if there is none.
     pub(super) last: Sequence,
-    /// Where its groups end.
+    /// The offset at which the groups end.
     pub(super) end: u64,
-    /// Bytes that it takes on the device.
+    /// The size of the file in bytes.
     pub(super) file_bytes: u64,
 }
 
 impl SealedSegment {
-    /// One from before what is needed: its records were not read, and it may be freed.
+    /// Describes a segment that precedes the needed ones. Its records were not read, and it may be freed.
     pub(super) fn unneeded(segment: &Segment) -> SealedSegment {
         SealedSegment {
             id: segment.header.id,
@@ -46,11 +47,11 @@ impl SealedSegment {
     }
 }
 
-/// Where the leader writes. Only the leader uses it.
+/// Writes to the current segment. Only the leader uses it.
 pub(super) struct Writer {
     fs: Arc<dyn Fs>,
     current: Option<Current>,
-    /// The number and end of the segment before the next one.
+    /// The id and end offset of the previous segment, for the header of the next one.
     previous: (u64, u64),
 }
 
@@ -58,19 +59,20 @@ struct Current {
     file: Arc<dyn File>,
     path: PathBuf,
     header: SegmentHeader,
-    /// Where the next group goes.
+    /// The offset of the next group.
     at: u64,
-    /// Where the groups ended at the last sync.
+    /// The end offset of the groups at the last sync.
     synced_at: u64,
-    /// Small syncs in a row.
+    /// The number of consecutive small syncs.
     small_syncs: u32,
-    /// Where the zeros end that were written ahead.
+    /// The end offset of the zeros that were written ahead.
     zeroed_to: u64,
 }
 
 impl Current {
-    /// Writes zeros behind the last group, to be synced with it, if small syncs are expected there. A file system marks reserved blocks as unwritten, so the
-    /// first sync of each has to store that change, too: with zeros, one sync does so for many.
+    /// Writes zeros after the last group, to be synced with it, if more small syncs are expected. File
+    /// systems mark preallocated blocks as unwritten, so the first sync of each block must also update
+    /// metadata. With the zeros, one sync does that for many blocks.
     fn zero_ahead(&mut self) -> std::io::Result<()> {
         let is_small = self.at - self.synced_at <= SMALL_SYNC_BYTES_MAX;
         self.synced_at = self.at;
@@ -84,15 +86,15 @@ impl Current {
 }
 
 impl Writer {
-    /// A writer whose first segment follows the given one.
+    /// Creates a writer whose first segment follows the one with the given id and end offset.
     pub(super) fn new(fs: Arc<dyn Fs>, previous: (u64, u64)) -> Writer {
         Writer { fs, current: None, previous }
     }
 
-    /// Writes and syncs what the work asks for, into the segment that the work says.
+    /// Writes the group of `work` to the current segment, and syncs it if requested.
     pub(super) fn run(&mut self, work: &mut Work) -> Result<()> {
         let Some(current) = &mut self.current else {
-            // Nothing was written since the log was opened, and all before is durable.
+            // Nothing was written since the log was opened, and all earlier records are durable.
             return Ok(());
         };
         if is_mutated(Mutation::DurabilityOverstated) {
@@ -114,8 +116,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Goes on to the prepared segment, whose first sequence is `first`. Everything before is synced, then the new header: so the header can
-    /// say where the segment before it ends, and no group is ever written behind a header that could vanish. Answers the segment left.
+    /// Switches to the prepared segment, whose first sequence is `first`, and returns the previous segment.
+    /// Syncs the previous segment first, so that the new header can record its end. Then syncs the new
+    /// header, so that no group follows a header that could be lost.
     pub(super) fn switch(&mut self, prepared: Prepared, first: Sequence) -> Result<Option<SealedSegment>> {
         let mut sealed = None;
         if let Some(current) = self.current.take() {
@@ -151,7 +154,8 @@ mod tests {
     use super::*;
     use crate::fs::StdFs;
 
-    /// A segment of ones, after syncs of so many bytes each whose groups stay ones.
+    /// Returns the body of a segment that was filled with ones, after `syncs` syncs of `each_bytes` ones
+    /// each.
     fn after_syncs(file_bytes: u64, syncs: u32, each_bytes: u64) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("segment");
