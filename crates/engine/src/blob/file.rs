@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Acquire, Ordering::Relaxed, Ordering::Release};
 
-/// Largest value that goes through the cache: larger ones would push out too much for one read.
+/// The maximum size of a cached value. A larger one would evict too much for a single read.
 const CACHED_VALUE_BYTES_MAX: u64 = 64 << 10;
 
-/// A blob file of the file set. It goes when it has left the set and the last reader is done.
+/// A blob file of the file set. It is removed once it has left the set and the last reader is done.
 pub(crate) struct BlobStore {
     pub(crate) meta: BlobFile,
     files: Arc<Files>,
@@ -41,7 +41,8 @@ impl BlobStore {
         self.files.blob_path(self.meta.id)
     }
 
-    /// The value of `(key, version)` that the pointer names; `None` if the device would have to be waited for and must not.
+    /// Reads the value of `(key, version)` at `pointer`. Returns `None` if that would block and `access`
+    /// forbids it.
     pub(crate) fn read(
         &self,
         pointer: &BlobPointer,
@@ -87,7 +88,7 @@ impl BlobStore {
         Ok(Some(value))
     }
 
-    /// The open file, its head checked once.
+    /// Returns the open file. Its header is verified on first use.
     fn file(&self, access: Access) -> Result<Option<Arc<dyn File>>> {
         let cache = &self.files.cache;
         if access == Access::Cached {
@@ -104,7 +105,7 @@ impl BlobStore {
         Ok(Some(file))
     }
 
-    /// Says that the file left the set durably: it is removed with the last pin.
+    /// Marks the file as durably removed from the set. It is deleted after the last reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
         self.removed.store(true, Relaxed);
     }
@@ -120,7 +121,7 @@ impl Drop for BlobStore {
     }
 }
 
-/// A tree's blob files. Never changed, only replaced.
+/// The blob files of a tree. The set is never modified, only replaced.
 #[derive(Clone, Default)]
 pub(crate) struct BlobSet {
     files: BTreeMap<u64, Arc<BlobStore>>,
@@ -135,7 +136,7 @@ impl BlobSet {
         self.files.values()
     }
 
-    /// The same set with some files more and some less.
+    /// Returns a copy of the set with files added and removed.
     pub(crate) fn changed(&self, added: &[Arc<BlobStore>], removed: &[u64]) -> BlobSet {
         let mut files = self.files.clone();
         files.retain(|id, _| !removed.contains(id));
@@ -143,7 +144,8 @@ impl BlobSet {
         BlobSet { files }
     }
 
-    /// The value that an entry's payload points at; `None` if the device would have to be waited for and must not.
+    /// Reads the value that an entry's payload points to. Returns `None` if that would block and `access`
+    /// forbids it.
     pub(crate) fn read(
         &self,
         payload: &[u8],

@@ -1,4 +1,4 @@
-//! The bytes of a blob file: a head, then records one behind the other.
+//! The format of a blob file: a header followed by records.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -14,15 +14,15 @@ use xxhash_rust::xxh3::Xxh3;
 /// The first eight bytes of every blob file.
 const MAGIC: [u8; 8] = *b"KVblobs\n";
 const FORMAT_VERSION: u32 = 1;
-/// Bytes of the head: magic, format version, file id, checksum.
+/// The size of the file header: magic, format version, file id and checksum.
 pub(crate) const HEAD_BYTES: usize = 28;
-/// Bytes of a record before the value: checksum and codec.
+/// The size of a record header: checksum and codec.
 pub(crate) const RECORD_HEAD_BYTES: usize = 9;
 
 const CODEC_NONE: u8 = 0;
 const CODEC_LZ4: u8 = 1;
 
-/// The head of the file with this id.
+/// Encodes the header of the file with this id.
 pub(crate) fn encode_head(file_id: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEAD_BYTES);
     out.extend_from_slice(&MAGIC);
@@ -33,7 +33,7 @@ pub(crate) fn encode_head(file_id: u64) -> Vec<u8> {
     out
 }
 
-/// Checks a file's head.
+/// Verifies a file header.
 pub(crate) fn check_head(path: &Path, bytes: &[u8]) -> Result<()> {
     let damaged = |expected: &str, found: String| Err(Error::damaged(path, 0, expected, found));
     let parts = || {
@@ -55,8 +55,8 @@ pub(crate) fn check_head(path: &Path, bytes: &[u8]) -> Result<()> {
     }
 }
 
-/// Over what the record belongs to and what is in it: a record that is read for another key or version, or from another place, does
-/// not fit. Not over the file's id: that changes when a file is shipped.
+/// Computes a record's checksum. It covers the key, version and offset as well as the contents, so reading
+/// the wrong record is detected. It does not cover the file id, which changes when the file is ingested.
 fn checksum(key: &[u8], version: Version, offset: u64, value_bytes: u64, stored: &[u8]) -> u64 {
     let mut hasher = Xxh3::new();
     hasher.update(&(key.len() as u64).to_le_bytes());
@@ -68,7 +68,7 @@ fn checksum(key: &[u8], version: Version, offset: u64, value_bytes: u64, stored:
     hasher.digest()
 }
 
-/// Makes records; keeps its working memory.
+/// Encodes records, reusing its buffers.
 pub(crate) struct RecordSealer {
     compress: bool,
     table: CompressTable,
@@ -80,7 +80,7 @@ impl RecordSealer {
         RecordSealer { compress, table: CompressTable::default(), scratch: Vec::new() }
     }
 
-    /// Appends the record of a value that will be at `offset`; answers its length.
+    /// Appends the record of a value, for the given `offset` in the file. Returns the record's length.
     pub(crate) fn seal(
         &mut self,
         key: &[u8],
@@ -122,7 +122,7 @@ impl RecordSealer {
     }
 }
 
-/// Checks and unpacks the record that was read from `offset`.
+/// Verifies and decompresses the record that was read from `offset`.
 pub(crate) fn open_record(
     path: &Path,
     offset: u64,

@@ -1,15 +1,16 @@
-//! Which blob files are worth emptying.
+//! Selects the blob files that are worth garbage collecting.
 
 use super::BlobSet;
 use crate::sst::TableMeta;
 use std::collections::HashMap;
 
-/// A file of which at least one part in this many is dead is emptied.
+/// A file is emptied when its dead bytes reach its size divided by this number.
 const DEAD_PART: u64 = 2;
-/// The file with most dead bytes is emptied, whatever its part, when of all files together one part in this many is dead.
+/// The file with the most dead bytes is emptied, whatever its own ratio, when the total dead bytes reach the
+/// total size divided by this number.
 const DEAD_PART_OF_ALL: u64 = 4;
 
-/// The bytes of each blob file that tables point at. Files that none points at are not in it.
+/// Returns the bytes that tables refer to in each blob file. Unreferenced files are omitted.
 pub(crate) fn live_bytes<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> HashMap<u64, u64> {
     let mut live = HashMap::new();
     for blob in tables.flat_map(TableMeta::blobs) {
@@ -18,7 +19,7 @@ pub(crate) fn live_bytes<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Has
     live
 }
 
-/// The files that are to be emptied: few at a time, as it is done table by table.
+/// Returns the files to empty. Only a few are chosen at a time, because they are emptied table by table.
 pub(crate) fn victims(blobs: &BlobSet, live: &HashMap<u64, u64>) -> Vec<u64> {
     let mut files: Vec<(u64, u64, u64)> = blobs
         .iter()

@@ -1,4 +1,5 @@
-//! Values apart from their keys: immutable files of records that tables point at. Drawn in `docs/formats/blob.md`.
+//! Blob files: immutable files that store large values separately from their keys. Tables point to their
+//! records. See `docs/formats/blob.md`.
 
 mod file;
 mod format;

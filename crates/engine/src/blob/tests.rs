@@ -1,4 +1,4 @@
-//! Values apart from their keys: records, damage, and what stores do with them.
+//! Tests of blob files: their records, damage detection, and their use by stores.
 
 use super::format::{HEAD_BYTES, RecordSealer, check_head, encode_head, open_record};
 use crate::batch::{Attributes, Batch};
@@ -52,7 +52,7 @@ fn bytes(files: &[PathBuf]) -> u64 {
     files.iter().map(|file| file.metadata().unwrap().len()).sum()
 }
 
-/// Bytes that compression does nothing to.
+/// Returns incompressible bytes.
 fn noise(len: usize, seed: u64) -> Vec<u8> {
     let mut state = seed;
     let mut next = || {
@@ -224,7 +224,7 @@ fn a_value_being_read_outlives_its_file_s_removal() {
     store.flush().unwrap();
     let mut range = tree.range(.., &View::newest(), Direction::Forward).unwrap();
     assert_eq!(&range.next().unwrap().unwrap().1.value[..], &noise(2000, 0));
-    // Enough tables that level 0 goes down.
+    // Write enough tables to trigger a compaction of level 0.
     for version in 2..10 {
         (0..50).for_each(|i| put(&store, &tree, &format!("k{i:03}"), version, b"small"));
         store.flush().unwrap();

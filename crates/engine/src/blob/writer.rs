@@ -1,4 +1,4 @@
-//! Writes a blob file: to a temporary name, synced, then renamed, like a table.
+//! Writes a blob file. Like a table, it is written under a temporary name, synced, and then renamed.
 
 use super::format::{RecordSealer, encode_head};
 use crate::error::{Error, Result};
@@ -10,7 +10,7 @@ use crate::version::BlobFile;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A blob file being written. Dropped before [`BlobWriter::finish`] it leaves no file.
+/// A blob file that is being written. Dropping it before [`BlobWriter::finish`] removes the file.
 pub(crate) struct BlobWriter {
     path: PathBuf,
     id: u64,
@@ -28,7 +28,7 @@ impl BlobWriter {
         Ok(BlobWriter { path: path.to_owned(), id, output, sealer, value_bytes: 0 })
     }
 
-    /// Adds a value; answers where it is.
+    /// Adds a value and returns its location.
     pub(crate) fn add(&mut self, key: &[u8], version: Version, value: &[u8]) -> Result<BlobPointer> {
         let offset = self.output.offset();
         let stored_bytes = self.sealer.seal(key, version, value, offset, self.output.buffer());
@@ -37,12 +37,12 @@ impl BlobWriter {
         Ok(BlobPointer { file: self.id, offset, stored_bytes, value_bytes: value.len() as u64 })
     }
 
-    /// Bytes of the file so far.
+    /// Returns the current size of the file.
     pub(crate) fn bytes(&self) -> u64 {
         self.output.offset()
     }
 
-    /// Makes the file durable and gives it its name. The folder's sync is left to the caller.
+    /// Syncs and renames the file. The caller must sync the directory.
     pub(crate) fn finish(self) -> Result<BlobFile> {
         let BlobWriter { path, id, output, value_bytes, .. } = self;
         let (file_bytes, hash) = output.finish(&path)?;

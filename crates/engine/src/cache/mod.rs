@@ -1,7 +1,9 @@
-//! What stays in memory of files: blocks, open handles, and the count of what is pinned (indexes, filters, hot rows), under one budget.
+//! The block cache and the cache of open files. Pinned memory (indexes, filters and hot rows) is counted
+//! against the same budget as blocks.
 //!
-//! The block cache is sharded and resists scans: a block read once leaves before blocks that were read again (S3-FIFO, Yang et al.:
-//! *FIFO queues are all you need for cache eviction*, 2023; by `quick_cache`).
+//! The block cache is sharded and scan-resistant: a block that was read once is evicted before blocks that
+//! were read again (S3-FIFO, Yang et al.: *FIFO queues are all you need for cache eviction*, 2023;
+//! implemented by `quick_cache`).
 
 mod rows;
 
@@ -17,19 +19,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Bytes that a cached block costs beyond its own: key, reference counts, the cache's tables.
+/// The overhead of a cached block in bytes: its key, reference counts, and the cache's own tables.
 const BLOCK_OVERHEAD_BYTES: u64 = 120;
-/// What blocks keep of the budget however much is pinned, so that reads don't fall off a cliff: one part in this many.
+/// Blocks get at least the budget divided by this number, however much is pinned, so that read performance
+/// does not collapse.
 const BLOCKS_PART_MIN: u64 = 8;
-/// The size of a block that the cache's tables are laid out for, in bytes.
+/// The block size, in bytes, that is assumed when sizing the cache's tables.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
-/// Counters of hits: threads that look up different blocks rarely meet at one.
+/// The number of hit counters. Threads that look up different blocks rarely contend for the same one.
 const HIT_COUNTERS: usize = 16;
-/// Pinned bytes that may change before the blocks' share is set anew: that takes all shards' locks.
+/// The change in pinned bytes after which the block cache is resized. Resizing takes the locks of all shards.
 const PINNED_STEP_BYTES: u64 = 64 << 10;
 
-/// What an allocation of so many bytes takes: allocators have few sizes, four in each doubling, and round up. Blocks end a little
-/// behind their nominal size, so that a fifth would go uncounted.
+/// Estimates the real size of an allocation. Allocators round up to size classes, four per doubling. Blocks
+/// end slightly above their nominal size, so a fifth of their memory would otherwise go uncounted.
 fn allocated_bytes(bytes: usize) -> u64 {
     let step = (bytes.max(16).next_power_of_two() / 8) as u64;
     (bytes as u64).next_multiple_of(step.max(8))
@@ -47,7 +50,7 @@ pub(crate) struct CacheSettings {
 #[derive(Clone)]
 struct ByBytes;
 
-/// What is cached of a place in a file.
+/// The cached data for one offset of a file.
 #[derive(Clone)]
 enum Cached {
     Block(Block),
@@ -64,7 +67,8 @@ impl Weighter<(u64, u64), Cached> for ByBytes {
     }
 }
 
-/// A file as the caches know it. Ids of tables and blob files may repeat between stores; this does not.
+/// The cache key of a file. Unlike the ids of tables and blob files, which may repeat between stores, it is
+/// unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct FileKey(u64);
 
@@ -82,15 +86,15 @@ pub(crate) struct Cache {
     handles: QuickCache<u64, Arc<dyn File>>,
     next_file: AtomicU64,
     pinned_bytes: AtomicU64,
-    /// What the store's owner uses of its memory for something else.
+    /// The part of the memory budget that the store's owner uses for other purposes.
     lent_bytes: AtomicU64,
-    /// What was pinned and lent when the blocks' share was last set.
+    /// The pinned and lent bytes when the block cache was last resized.
     settled_bytes: AtomicU64,
     misses: AtomicU64,
     hits: [Hits; HIT_COUNTERS],
 }
 
-/// What the caches hold and how they did.
+/// Cache statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CacheStats {
     /// Bytes of cached blocks, overhead included.
@@ -99,9 +103,9 @@ pub(crate) struct CacheStats {
     pub(crate) pinned_bytes: u64,
     /// Files open for reading.
     pub(crate) open_files: u64,
-    /// Blocks and values that lookups did not find here.
+    /// The number of lookups of blocks and values that missed.
     pub(crate) misses: u64,
-    /// Those that they found.
+    /// The number of lookups of blocks and values that hit.
     pub(crate) hits: u64,
 }
 
@@ -122,12 +126,12 @@ impl Cache {
         }
     }
 
-    /// A key for a file that is to be read through the caches.
+    /// Allocates a key for a file that will be read through the caches.
     pub(crate) fn register(&self) -> FileKey {
         FileKey(self.next_file.fetch_add(1, Relaxed))
     }
 
-    /// Drops the handle of a file. Its blocks are evicted in time: no reader asks for them again.
+    /// Drops the handle of a file. Its blocks are no longer read, so they are eventually evicted.
     pub(crate) fn forget(&self, file: FileKey) {
         self.handles.remove(&file.0);
     }
@@ -151,7 +155,7 @@ impl Cache {
         self.hits[(offset / BLOCK_BYTES_TYPICAL) as usize % HIT_COUNTERS].0.fetch_add(1, Relaxed);
     }
 
-    /// A value of a blob file, if it is here.
+    /// Returns a value of a blob file if it is cached.
     pub(crate) fn value(&self, file: FileKey, offset: u64) -> Option<Bytes> {
         match self.blocks.get(&(file.0, offset)) {
             Some(Cached::Value(value)) => {
@@ -173,27 +177,28 @@ impl Cache {
         self.blocks.insert((file.0, offset), Cached::Block(block));
     }
 
-    /// The open file; opens it if it is not.
+    /// Returns the handle of a file, opening it if necessary.
     pub(crate) fn handle(&self, file: FileKey, fs: &dyn Fs, path: &Path) -> Result<Arc<dyn File>> {
         self.handles
             .get_or_insert_with(&file.0, || fs.open(path, false))
             .map_err(|e| Error::io("open", path, e))
     }
 
-    /// The file if it is open.
+    /// Returns the handle of a file if it is open.
     pub(crate) fn handle_if_open(&self, file: FileKey) -> Option<Arc<dyn File>> {
         self.handles.get(&file.0)
     }
 
-    /// Counts memory that stays as long as the answer lives; blocks give way for it.
+    /// Counts `bytes` as pinned until the returned guard is dropped. The block cache shrinks accordingly.
     pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> Pinned {
         self.pinned_bytes.fetch_add(bytes, Relaxed);
         self.settle();
         Pinned { cache: Arc::clone(self), bytes }
     }
 
-    /// Makes space for what the store's owner uses of its memory now. Returns what is left for hot rows, which take so many of the pinned bytes
-    /// already, when blocks have given all they can.
+    /// Shrinks the block cache for the `bytes` that the store's owner currently uses. Returns the memory that
+    /// is left for hot rows when the block cache is at its minimum. `rows_bytes` is their current share of
+    /// the pinned bytes.
     pub(crate) fn lend(&self, bytes: u64, rows_bytes: u64) -> u64 {
         self.lent_bytes.store(bytes, Relaxed);
         self.settle();

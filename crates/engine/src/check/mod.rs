@@ -1,5 +1,4 @@
-//! Checks a store that no process has open: what is damaged, and what can be saved of it. Nothing
-//! in its folder is changed.
+//! Checks a closed store for damage, and salvages its intact data. The store's directory is never modified.
 
 mod order;
 mod salvage;
@@ -21,31 +20,32 @@ use std::sync::Arc;
 pub use order::Misordered;
 pub use salvage::{Salvaged, rebuild, salvage};
 
-/// Damages that are listed; more are counted only.
+/// The maximum number of errors that are listed. Further ones are only counted.
 const LISTED_MAX: usize = 100;
-/// Memory for reading.
+/// The size of the block cache.
 const CACHE_BYTES: u64 = 8 << 20;
-/// Files that are open at once.
+/// The maximum number of open files.
 const OPEN_FILES_MAX: usize = 64;
 const SPACES: [Space; 3] = [Space::Clears, Space::Data, Space::Notes];
 
-/// What [`check`] found.
+/// The result of [`check`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Checked {
     /// Tables and blob files read.
     pub files: u64,
-    /// Their bytes.
+    /// The total size of those files, in bytes.
     pub bytes: u64,
     /// Records read in the log.
     pub log_records: u64,
-    /// Bytes at the end of the log that are not whole, as a crash leaves them. They are no damage: an opening drops them.
+    /// The length of the torn tail that a crash left in the log. It is not damage: opening the store discards
+    /// it.
     pub torn_bytes: u64,
-    /// Operations that can still be counted among them.
+    /// The number of operations that can still be counted in the torn tail.
     pub torn_operations: u64,
-    /// What is damaged, the first hundred.
+    /// The first 100 errors that indicate damage.
     pub damages: Vec<Error>,
-    /// How many damages there are.
+    /// The total number of such errors.
     pub damage_count: u64,
     /// Trees whose tables an earlier build left in the wrong order. They are not counted as damage: the files
     /// are intact, and the store opens.
@@ -53,7 +53,7 @@ pub struct Checked {
 }
 
 impl Checked {
-    /// Whether nothing was found.
+    /// Returns whether no damage was found.
     pub fn is_clean(&self) -> bool {
         self.damage_count == 0
     }
@@ -65,7 +65,8 @@ impl Checked {
         }
     }
 
-    /// Notes a failure to read the store; one that has nothing to do with its files ends the look.
+    /// Records a failure to read the store as damage. An error that is unrelated to its files is returned
+    /// instead, and ends the check.
     fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -82,16 +83,17 @@ impl Checked {
     }
 }
 
-/// Reads every file of the store in `path` and compares it with its checksums, to the end: one damage does not hide the next. The store must
-/// not be open.
+/// Reads every file of the store in `path` and verifies its checksums, continuing after damage. The store
+/// must not be open.
 ///
 /// # Errors
-/// `Locked` if it is open; `UnknownFormat`; `Damaged` if nothing is left of the manifest, for without it nothing else can be judged; `Io`.
+/// `Locked` if the store is open; `UnknownFormat`; `Damaged` if nothing is left of the manifest, without
+/// which nothing else can be checked; `Io`.
 pub fn check(path: impl AsRef<Path>, settings: &Settings, parts: &Parts) -> Result<Checked> {
     check_showing(path, settings, parts, &mut |_| ())
 }
 
-/// As [`check`], and reports its progress after each file.
+/// Like [`check`], but reports progress after each file.
 ///
 /// # Errors
 /// As [`check`].
@@ -116,13 +118,13 @@ pub fn check_showing(
     Ok(checked)
 }
 
-/// How far a [`check_showing`] is.
+/// The progress of [`check_showing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckProgress {
     /// Bytes of tables and blob files that were read.
     pub bytes: u64,
-    /// Of so many. The log is read after them.
+    /// The total size of the tables and blob files. The log is read after them.
     pub of_bytes: u64,
 }
 
@@ -131,13 +133,13 @@ fn file_bytes(record: &TreeRecord) -> u64 {
     tables.chain(record.blobs.values().map(|blob| blob.file_bytes)).sum()
 }
 
-/// A closed store, read but never written.
+/// A closed store that is accessed read-only.
 struct Source {
     path: PathBuf,
     settings: Settings,
     files: Arc<Files>,
     state: StoreState,
-    /// What is wrong with the manifest: the state is what could still be read of it.
+    /// The damage to the manifest, if any. `state` is then what could still be read.
     damage: Option<Error>,
     wal_dir: PathBuf,
     _lock: Option<Box<dyn Send + Sync>>,
@@ -151,7 +153,7 @@ impl Source {
         Ok(Source { damage, ..source })
     }
 
-    /// A store of which only the log is left.
+    /// Opens a store of which only the log is left.
     fn of_log(wal_dir: &Path, settings: &Settings, parts: &Parts) -> Result<Source> {
         let lock = recovery::lock_closed(&*parts.fs, wal_dir)?;
         let mut state = wal::read_catalog(&*parts.fs, wal_dir)?;
@@ -178,7 +180,7 @@ impl Source {
         Source { path: path.to_owned(), settings, files, state, damage: None, wal_dir, _lock: lock }
     }
 
-    /// What is known before any file is looked at.
+    /// Returns the initial result, which contains any damage to the manifest.
     fn begin_look(&self) -> Checked {
         let mut checked = Checked::default();
         self.damage.iter().cloned().for_each(|damage| checked.damaged(damage));
@@ -201,7 +203,7 @@ impl Source {
             let before = checked.damage_count;
             each_block(&table, checked, &mut |_, _| Ok(()))?;
             if checked.damage_count == before {
-                // What no block covers: filter, index, the space between.
+                // The file hash covers the parts outside the blocks: the filter, the index and any gaps.
                 checked.note(table.verify_hash())?;
             }
         }
@@ -215,8 +217,8 @@ impl Source {
         Ok(())
     }
 
-    /// Gives every complete record of the log to `replay`, in order, and notes what is damaged in
-    /// between. Answers how many operations are missing, as far as their sequences show.
+    /// Passes every intact record of the log to `replay`, in order, and records any damage. Returns the
+    /// number of missing operations, as inferred from gaps in the sequences.
     fn read_log(
         &self,
         checked: &mut Checked,
@@ -242,7 +244,7 @@ impl Source {
         replayed?;
         missing += (log.reaches + 1).saturating_sub(next);
         if checked.is_clean() {
-            // What a server would refuse is damaged, whatever the look around it says.
+            // Anything that would keep the store from opening is damage, even if the lenient read found none.
             let found = recovery::inspect(&self.path, &self.settings, &self.files, &self.state);
             if let Some(torn) = checked.note(found)?.and_then(|found| found.torn) {
                 (checked.torn_bytes, checked.torn_operations) = (torn.bytes, torn.operations);
@@ -256,7 +258,8 @@ impl Source {
     }
 }
 
-/// The state of a store; if its manifest is damaged, what is left of it, and the damage.
+/// Returns the state of a store. If its manifest is damaged, returns what is left of the state, and the
+/// error.
 fn state_around_damage(fs: &dyn Fs, path: &Path) -> Result<(StoreState, Option<Error>)> {
     let read = || match recovery::read_format(fs, path)? {
         None => Err(recovery::format_is_missing(path)),
@@ -272,7 +275,7 @@ fn state_around_damage(fs: &dyn Fs, path: &Path) -> Result<(StoreState, Option<E
     }
 }
 
-/// Visits all entries of a table that can be read, block by block: a damaged block is noted and passed by.
+/// Visits all readable entries of a table, block by block. A damaged block is recorded and skipped.
 fn each_block(
     table: &Arc<Table>,
     checked: &mut Checked,
@@ -287,8 +290,8 @@ fn each_block(
             while iter.head().is_some() && iter.block() == block {
                 visit(space, &iter)?;
                 if iter.next().is_err() {
-                    // The next block's damage, noted when its turn comes; or this one's, whose rest
-                    // can't be separated.
+                    // Either the next block is damaged, which is recorded in its own iteration, or the rest
+                    // of this block cannot be parsed.
                     break;
                 }
             }

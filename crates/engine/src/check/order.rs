@@ -16,7 +16,8 @@ use std::sync::Arc;
 pub struct Misordered {
     /// The name of the tree.
     pub tree: String,
-    /// Entries that lookups did not find behind an older version of their key. Opening the store repairs these.
+    /// The number of entries that lookups missed because an older version of their key came first. Opening
+    /// the store repairs these.
     pub hidden_entries: u64,
     /// Retracted entries that may be visible again. The store does not record whether they were written before
     /// or after their retraction, so the tree must be replaced with a correct copy.

@@ -1,5 +1,5 @@
-//! Saving what is whole: into a new store, source by source from the oldest to the newest, so that of one key and version the later write still
-//! wins.
+//! Copies the intact data of a damaged store into a new one. Sources are copied from oldest to newest, so
+//! that the later write of a key and version still wins.
 
 use super::{Checked, Source, each_block, file_bytes};
 use crate::batch::{Attributes, Batch};
@@ -19,27 +19,28 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Operations written at once.
+/// The maximum number of operations per batch.
 const BATCH_OPERATIONS: usize = 256;
 
-/// What [`salvage`] did.
+/// The result of [`salvage`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Salvaged {
-    /// Operations brought over: entries of tables and of the log, also those that others hide.
+    /// The number of operations copied from tables and the log, including shadowed ones.
     pub operations: u64,
-    /// Operations that are lost, as far as it is known what was in the damaged places.
+    /// The number of lost operations, as far as the contents of the damaged parts are known.
     pub lost: u64,
-    /// What could not be read.
+    /// The damage that was found.
     pub checked: Checked,
 }
 
-/// Writes what is whole of the damaged store in `from` into a new store in the empty folder `into`. Nothing in `from` is changed.
+/// Copies the intact data of the damaged store in `from` into a new store in the empty directory `into`. Does
+/// not modify `from`.
 ///
-/// The log's whole records are brought over also behind a damaged one: of what was written last, batches may be missing in between.
+/// Intact log records after a damaged one are copied too, so the most recent batches may have gaps.
 ///
 /// # Errors
-/// As [`check`](super::check); `Invalid` if `into` is not empty; what writing there answers.
+/// As [`check`](super::check); `Invalid` if `into` is not empty; any error from writing the new store.
 pub fn salvage(
     from: impl AsRef<Path>,
     into: impl AsRef<Path>,
@@ -49,12 +50,13 @@ pub fn salvage(
     save(&Source::open(from.as_ref(), settings, parts)?, into.as_ref(), settings, parts)
 }
 
-/// Makes a new store in the empty folder `into` from nothing but a log that was kept whole
-/// ([`WalRetention::All`](crate::WalRetention::All)): the data folder may be lost. Nothing in `log` is changed. Floors are those of
-/// the last flush before the loss; what was taken in as files the log does not know.
+/// Builds a new store in the empty directory `into` from only a fully retained log
+/// ([`WalRetention::All`](crate::WalRetention::All)), for when the data directory is lost. Does not modify
+/// `log`. The floors are those of the last flush before the loss. Ingested files are not in the log and
+/// cannot be recovered.
 ///
 /// # Errors
-/// `Damaged` if the names of the trees in the log's folder are; else as [`salvage`].
+/// `Damaged` if the catalog of tree names in the log directory is damaged; otherwise as [`salvage`].
 pub fn rebuild(
     log: impl AsRef<Path>,
     into: impl AsRef<Path>,
@@ -99,12 +101,13 @@ struct Saver<'a> {
     store: &'a Store,
     batch: Batch,
     salvaged: Salvaged,
-    /// The new store gets purge markers, or what they cover: earlier programs must refuse it.
+    /// Whether the new store contains purge markers or keys that they cover, so that earlier releases must
+    /// refuse to open it.
     has_purges: bool,
 }
 
 impl Saver<'_> {
-    /// The deepest level first, of level 0 the oldest table first.
+    /// Copies the tables of a tree, starting with the deepest level and, in level 0, with the oldest table.
     fn tables(&mut self, source: &Source, record: &TreeRecord, tree: &Tree) -> Result<()> {
         let blobs = BlobSet::new(&source.files, record.blobs.values().copied());
         let mut checked = std::mem::take(&mut self.salvaged.checked);
@@ -144,7 +147,8 @@ impl Saver<'_> {
         self.write()
     }
 
-    /// The log last: it is newer than any table, and what is in both is the same.
+    /// Copies the log. It goes last, because it is newer than any table, and entries that are in both are
+    /// identical.
     fn log(&mut self, source: &Source, trees: &BTreeMap<TreeId, Tree>) -> Result<()> {
         let mut checked = std::mem::take(&mut self.salvaged.checked);
         let missing = source.read_log(&mut checked, &mut |_, record| self.record(record, trees, source));
@@ -153,14 +157,15 @@ impl Saver<'_> {
         self.write()
     }
 
-    /// A record is a batch: it is written whole, in one, unless it comes from a store with more memory.
+    /// Copies a log record as one atomic batch, unless it is too large because the source store had more
+    /// memory.
     fn record(&mut self, record: &[u8], trees: &BTreeMap<TreeId, Tree>, source: &Source) -> Result<()> {
         self.write()?;
         let fits = (record.len() as u64) < self.store.settings().batch_limit_bytes();
         for operation in Operations::new(record) {
             let operation =
                 operation.map_err(|what| Error::damaged(&source.wal_dir, 0, what, "other bytes"))?;
-            // A tree that is not there was dropped later.
+            // A missing tree was dropped after this record was written.
             let Some(tree) = trees.get(&operation.tree) else { continue };
             let attributes = Attributes { expires_at: operation.expires_at, tag: operation.tag };
             let kind = (operation.space, operation.kind);
@@ -234,7 +239,7 @@ impl Saver<'_> {
     }
 }
 
-/// What a table's entry means.
+/// Returns the value of a table entry, resolving blob pointers.
 fn value_of(iter: &TableIter, blobs: &BlobSet, version: Version, kind: Kind) -> Result<Bytes> {
     let payload = iter.payload()?;
     match kind {
@@ -243,7 +248,7 @@ fn value_of(iter: &TableIter, blobs: &BlobSet, version: Version, kind: Kind) -> 
     }
 }
 
-/// Values that could not be read: a file is named once, however many was in it.
+/// The errors for unreadable values. Each file is reported once, however many values it held.
 #[derive(Default)]
 struct Unread {
     by_file: BTreeMap<PathBuf, Error>,

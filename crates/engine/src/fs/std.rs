@@ -1,4 +1,4 @@
-//! The operating system's file system, by way of safe system-call wrappers.
+//! The operating system's file system, accessed through safe system-call wrappers.
 
 use super::{DirEntry, File, Fs};
 use rustix::fs::{FallocateFlags, FlockOperation, StatVfsMountFlags};
@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Zeros are written in pieces of this size where the file system can't reserve space.
+/// The size of each write of zeros, on file systems that cannot preallocate space.
 const ZERO_FILL_BYTES: usize = 256 * 1024;
 
-/// What is stored is for the user alone that the store runs as, whatever the umask lets through.
+/// Files and directories are accessible only to the user that runs the store, regardless of the umask.
 const FILE_MODE: u32 = 0o600;
 const FOLDER_MODE: u32 = 0o700;
 /// The permissions of all other users.
@@ -112,7 +112,7 @@ impl Fs for StdFs {
     }
 }
 
-/// The lock belongs to the open file, so that a second opening within this process is refused too.
+/// Locks a file. The lock belongs to the open file, so a second open within this process is refused too.
 fn hold(file: std::fs::File) -> io::Result<Box<dyn Send + Sync>> {
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     Ok(Box::new(file))
@@ -122,7 +122,7 @@ fn hold(file: std::fs::File) -> io::Result<Box<dyn Send + Sync>> {
 #[derive(Debug)]
 struct StdFile {
     file: std::fs::File,
-    /// Whether the file system can read without waiting; found out at the first refusal.
+    /// Whether the file system supports non-blocking reads. Cleared when the first one is rejected.
     reads_without_waiting: AtomicBool,
 }
 
@@ -131,7 +131,7 @@ impl StdFile {
         StdFile { file, reads_without_waiting: AtomicBool::new(true) }
     }
 
-    /// Fills the file with zeros from its end up to `len`: what reserves space where `fallocate` does not exist.
+    /// Fills the file with zeros from its end up to `len`, to reserve space where `fallocate` is unavailable.
     fn zero_fill(&self, len: u64) -> io::Result<()> {
         let zeros = vec![0; ZERO_FILL_BYTES];
         let mut at = self.len()?;
@@ -233,7 +233,7 @@ mod tests {
         let file = StdFs.create(&dir.path().join("a")).unwrap();
         file.write_at(b"0123456789", 0).unwrap();
         let mut buffer = [0; 6];
-        // Whether the file system reads without waiting is its own affair; a wrong answer is not.
+        // The file system need not support non-blocking reads, but any result must be correct.
         if let Some(read) = file.read_cached_at(&mut buffer, 6).unwrap() {
             assert_eq!(&buffer[..read], b"6789");
         }

@@ -1,4 +1,5 @@
-//! What a view sees of one key. Sources are asked from the newest to the oldest, and the first answer that nothing older can surpass ends it.
+//! Determines the entry that a view sees for one key. Sources are searched from newest to oldest, until an
+//! entry is found that no older source can supersede.
 
 use super::visible::Visibility;
 use crate::error::Result;
@@ -6,14 +7,14 @@ use crate::sst::Head;
 use crate::types::{Kind, Version};
 use bytes::Bytes;
 
-/// What to do after an entry.
+/// The next action after an entry was offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Show the source's next entry of the key.
+    /// Offer the source's next entry of the key.
     Next,
-    /// This source has no better one; ask the next older source.
+    /// This source has no better entry; continue with the next older source.
     NextSource,
-    /// Nothing older can be better.
+    /// No older source can have a better entry.
     Done,
 }
 
@@ -22,7 +23,7 @@ pub(crate) enum Step {
 pub(crate) struct Lookup<'v> {
     view: Visibility<&'v [Version]>,
     best: Option<(Head, Bytes)>,
-    /// Versions of the key that a marker took back, for this source and all older ones. Nearly always empty.
+    /// The versions of the key that are retracted for this source and all older ones. Nearly always empty.
     retracted: Vec<Version>,
 }
 
@@ -35,10 +36,11 @@ impl<'v> Lookup<'v> {
         self.best
     }
 
-    /// Takes in an entry of the key. Entries of one source come in internal order, sources from the newest to the oldest.
+    /// Processes an entry of the key. Entries of one source must be in internal order, and sources must go
+    /// from newest to oldest.
     ///
-    /// An entry that is not late had a version above everything that is older than its source, when it was written: it ends the search,
-    /// unless the view does not see it. What is late may be surpassed by an older source.
+    /// An entry that is not late was written with a version above everything in older sources, so it ends the
+    /// search if the view sees it. A late entry may be superseded by an older source.
     pub(crate) fn offer(&mut self, head: &Head, payload: impl FnOnce() -> Result<Bytes>) -> Result<Step> {
         if !self.view.admits(head.version, head.sequence) || self.retracted.contains(&head.version) {
             return Ok(Step::Next);
@@ -47,7 +49,7 @@ impl<'v> Lookup<'v> {
             self.retracted.push(head.version);
             return Ok(Step::Next);
         }
-        // Of equal versions the newer source's wins.
+        // For equal versions, the newer source wins.
         if self.best.as_ref().is_none_or(|(best, _)| head.version > best.version) {
             self.best = Some((*head, payload()?));
         }

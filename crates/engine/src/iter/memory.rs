@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::vec;
 
-/// Notes and clears are taken in portions: there may be many.
+/// The number of notes or clears that are fetched at a time, because there may be many.
 const PORTION_ENTRIES: usize = 256;
 
 pub(crate) struct MemoryCursor {
@@ -19,14 +19,15 @@ pub(crate) struct MemoryCursor {
     current: Option<MemtableEntry>,
 }
 
-/// What is still to come.
+/// The remaining entries.
 enum Ahead {
     Data(Stretch),
     Side { space: Space, backward: bool, portion: vec::IntoIter<MemtableEntry> },
 }
 
 impl MemoryCursor {
-    /// A cursor that starts at the first entry of its direction. `bounds` are those of keys, which notes and clears have none of.
+    /// Creates a cursor at the first entry in its direction. `bounds` limits the keys, so it does not apply
+    /// to notes and clears.
     pub(crate) fn new(
         memtable: Arc<dyn Memtable>,
         space: Space,
@@ -47,7 +48,7 @@ impl MemoryCursor {
         Ok(MemoryCursor { memtable, ahead, current })
     }
 
-    /// A cursor over the [survivors](Memtable::survivors) of a sealed memtable.
+    /// Creates a cursor over the [survivors](Memtable::survivors) of a sealed memtable.
     pub(crate) fn survivors(memtable: Arc<dyn Memtable>, hides: Hides<'_>) -> MemoryCursor {
         let mut stretch = memtable.survivors(hides);
         let current = memtable.next(&mut stretch);
@@ -86,7 +87,7 @@ impl Cursor for MemoryCursor {
         Ok(())
     }
 
-    /// Those behind the first one are not shared.
+    /// Avoids cloning the entries after the first one.
     fn run(&mut self, each: Each<'_>) -> Result<()> {
         let Ahead::Data(stretch) = &mut self.ahead else {
             while let Some(entry) = &self.current

@@ -1,7 +1,8 @@
-//! Several sources as one, in internal order. Between entries of the same key and version the newer
-//! source comes first: sequences alone can't decide, as tables drop them. In the spaces of notes
-//! and clears it is the other way round: they are in any table of a level, so that their position
-//! says nothing, but tables keep their sequences.
+//! Merges several sources in internal order.
+//!
+//! For entries with the same key and version, the newer source comes first; sequences cannot decide, because
+//! tables drop them. For notes and clears the sequence decides instead: they can be in any table of a level,
+//! so their position is meaningless, but tables keep their sequences.
 
 use super::Cursor;
 use crate::error::Result;
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 
 pub(crate) struct Merge {
-    /// The one that is first in order is at the front; the rest are in order behind it. Exhausted ones are dropped.
+    /// The sources, sorted by their current entry. Exhausted ones are removed.
     sources: Vec<Source>,
     way: Way,
 }
@@ -24,7 +25,7 @@ struct Way {
 
 struct Source {
     cursor: Box<dyn Cursor>,
-    /// 0 is the newest.
+    /// The age of the source; 0 is the newest.
     rank: usize,
 }
 
@@ -39,7 +40,7 @@ impl Merge {
         Merge { sources, way }
     }
 
-    /// The only source that has entries still, if there is one.
+    /// Returns the remaining source if exactly one is left.
     pub(crate) fn only(&mut self) -> Option<&mut dyn Cursor> {
         match &mut self.sources[..] {
             [only] => Some(&mut *only.cursor),
@@ -72,7 +73,7 @@ impl Cursor for Merge {
             self.sources.remove(0);
             return Ok(());
         }
-        // Usually the winner wins again: one comparison.
+        // The same source usually stays first, which takes one comparison to check.
         let mut index = 0;
         while let Some([a, b]) = self.sources.get(index..index + 2) {
             if order(a, b, self.way) != Ordering::Greater {

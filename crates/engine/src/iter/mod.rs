@@ -1,4 +1,5 @@
-//! From entries to answers: what a view sees of one key, and of many.
+//! Turns the entries of memtables and tables into the results that a view sees, for point lookups and range
+//! scans.
 
 mod lookup;
 mod memory;
@@ -22,21 +23,22 @@ use crate::memtable::Each;
 use crate::sst::Head;
 use bytes::Bytes;
 
-/// A source of entries that runs one way through a part of one space.
+/// A cursor that moves in one direction over a part of one space.
 pub(crate) trait Cursor: Send {
-    /// The entry where it is, without key and payload; `None` at the end.
+    /// Returns the current entry without key and payload, or `None` at the end.
     fn head(&self) -> Option<&Head>;
-    /// The entry's key.
+    /// Returns the current key.
     fn key(&self) -> &[u8];
-    /// The entry's key, to keep.
+    /// Returns the current key as an owned value.
     fn key_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.key())
     }
-    /// The entry's payload; a blob pointer as it is.
+    /// Returns the current payload. A blob pointer is not resolved.
     fn payload(&self) -> Result<Bytes>;
-    /// Takes one step.
+    /// Moves to the next entry.
     fn advance(&mut self) -> Result<()>;
-    /// Shows the entry where it is and those behind it, until `each` breaks: it stays at that one.
+    /// Passes the current and following entries to `each` until it breaks. The cursor stays at the entry at
+    /// which it broke.
     fn run(&mut self, each: Each<'_>) -> Result<()> {
         while let Some(head) = self.head() {
             if each(head, self.key(), &|| self.payload()).is_break() {

@@ -1,12 +1,13 @@
-//! A range of keys as a view sees it, as an iterator that may wait for the disk.
+//! A blocking iterator over the entries that a view sees in a range of keys.
 
 use super::scan::{Scan, Scanned};
 use crate::error::Result;
 use crate::view::Found;
 use bytes::Bytes;
 
-/// A streaming range: the newest visible entry of each key, in key order or backwards. It reads a fixed state, whatever is written meanwhile,
-/// and keeps the files of that state in place as long as it lives.
+/// An iterator over the newest visible entry of each key, in ascending or descending key order. It reads a
+/// fixed state that concurrent writes do not affect, and keeps the files of that state from being removed
+/// until it is dropped.
 #[derive(Debug)]
 pub struct Range {
     scan: Scan,
@@ -17,14 +18,14 @@ impl Range {
         Range { scan }
     }
 
-    /// Shows tombstones too (of keys, not those that only a clear makes).
+    /// Includes the tombstones of keys, but not deletions by a clear.
     #[must_use]
     pub fn with_tombstones(mut self) -> Range {
         self.scan.tombstones = true;
         self
     }
 
-    /// Leaves values that are stored apart from their keys unread: they come empty.
+    /// Skips reading values from blob files. Such values are returned empty.
     #[must_use]
     pub fn keys_only(self) -> Range {
         Range { scan: self.scan.keys_only() }
@@ -37,7 +38,7 @@ impl Iterator for Range {
     fn next(&mut self) -> Option<Self::Item> {
         match self.scan.step() {
             Ok(Scanned::Entry(key, found)) => Some(Ok((key, found))),
-            // It has no limit, and may wait.
+            // The scan has no limit and may block, so only `End` can occur.
             Ok(Scanned::End | Scanned::LimitReached | Scanned::WouldRead) => None,
             Err(error) => Some(Err(error)),
         }

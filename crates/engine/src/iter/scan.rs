@@ -1,4 +1,4 @@
-//! A range of keys, entry by entry: it may be told to read memory only, and pauses where it has looked at as much as it may.
+//! Incremental range scans, which can be restricted to memory and which pause when they reach a work limit.
 
 use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
@@ -11,20 +11,22 @@ use bytes::Bytes;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-/// For each key that a scan shows it may pass so many entries, and none of them counts as crossed in vain.
+/// The number of entries that a scan may examine per returned key without any counting as wasted work.
 const ENTRIES_FOR_KEY: i64 = 4;
-/// Fewer entries than this are not worth telling.
+/// The minimum number of wasted entries that is reported to the memtable.
 const CROSSED_MIN: i64 = 64;
 
-/// Behind so many older entries of a key the next key is sought: that takes about as long as to pass them.
+/// After this many older entries of one key, the scan seeks to the next key. A seek takes about as long as
+/// skipping them.
 const HIDDEN_MAX: u32 = 32;
 
-/// How much a [`Scan`] looks at before it pauses.
+/// The amount of work after which a [`Scan`] pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanLimit {
-    /// Entries, also those that are deleted or older than what is seen: they cost about as much time.
+    /// The number of entries to examine, including deleted entries and old versions, which take about as long
+    /// as visible ones.
     pub entries: u64,
-    /// Bytes of the keys and values that it answers. The last one may go beyond.
+    /// The total size of the returned keys and values. The last entry may exceed it.
     pub bytes: u64,
 }
 
@@ -41,23 +43,23 @@ impl ScanLimit {
     }
 }
 
-/// One step of a [`Scan`].
+/// The result of one step of a [`Scan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scanned {
-    /// The next key, and what is seen of it.
+    /// The next key and its visible entry.
     Entry(Bytes, Found),
-    /// There are no more.
+    /// There are no more keys.
     End,
     /// The limit is used up: [`Scan::renew`] continues from here.
     LimitReached,
-    /// The disk would have to be waited for. The scan has ended: start another one where waiting does no harm.
+    /// The scan needs disk I/O and has ended. Start a blocking scan on a thread that may wait.
     WouldRead,
 }
 
-/// How a [`Scan::visit`] ended.
+/// The reason why [`Scan::visit`] returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visited {
-    /// The visitor had enough. The scan may go on behind what it was shown last.
+    /// The visitor stopped. The scan can continue after the last visited key.
     Enough,
     /// As [`Scanned::End`].
     End,
@@ -67,36 +69,38 @@ pub enum Visited {
     WouldRead,
 }
 
-/// What the view sees of a range of keys, as [`Tree::scan`](crate::Tree::scan) and [`Tree::scan_cached`](crate::Tree::scan_cached) read it: the
-/// newest visible entry of each, in key order or backwards. It reads a fixed state, and keeps its files in place as long as it lives.
+/// A scan over the newest visible entry of each key in a range, in ascending or descending order. Created by
+/// [`Tree::scan`](crate::Tree::scan) and [`Tree::scan_cached`](crate::Tree::scan_cached). It reads a fixed
+/// state, and keeps its files from being removed until it is dropped.
 pub struct Scan {
     parts: ScanParts,
     limit: ScanLimit,
     pub(super) tombstones: bool,
     apart: Apart,
-    /// Forwards: the key that the scan is at.
+    /// The current key of a forward scan.
     ahead: Ahead,
-    /// Backwards: the same.
+    /// The current key of a backward scan.
     behind: Option<Behind>,
-    /// The merge stands at an entry that was dealt with: it moves on when more is asked for, as that may have to read.
+    /// Whether the merge's current entry has been processed. Advancing may need I/O, so it is deferred until
+    /// the next step.
     taken: bool,
     ended: Option<Visited>,
 }
 
-/// What a scan is made of.
+/// The inputs of a scan.
 pub(crate) struct ScanParts {
     pub(crate) merge: Merge,
     pub(crate) view: Visibility,
     pub(crate) cleared: Option<Cleared>,
     pub(crate) backward: bool,
-    /// Whether it may wait for the disk.
+    /// Whether the scan may wait for the disk.
     pub(crate) access: Access,
-    /// Keeps the files in place.
+    /// Keeps the files from being removed.
     pub(crate) pin: Arc<Sources>,
-    /// Where its keys end, and how it reads tables.
+    /// The upper bound of the keys. It is needed, with `reading`, to create new cursors.
     pub(crate) high: Bound<Bytes>,
     pub(crate) reading: Reading,
-    /// Entries that were looked at, less those that the keys shown allow.
+    /// The number of examined entries, minus the allowance for the returned keys.
     pub(crate) crossed: i64,
 }
 
@@ -108,10 +112,10 @@ impl Drop for ScanParts {
     }
 }
 
-/// What decides for a key: the entry, and its payload as it is.
+/// The winning entry of a key, and its unresolved payload.
 type Decided = (Head, Bytes);
 
-/// What becomes of keys whose values are stored apart from them.
+/// The treatment of keys whose values are in blob files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Apart {
     Read,
@@ -119,29 +123,29 @@ enum Apart {
     LeftOut,
 }
 
-/// The next step of a scan; an entry where there is a key to be shown.
+/// The outcome of advancing a scan, with an entry if there is a key to return.
 enum Next<E> {
     Entry(E),
     End,
     LimitReached,
 }
 
-/// What is known of a key whose entries come from the highest version down: the first that is seen decides.
+/// The state of the current key in a forward scan. Versions descend, so the first visible entry wins.
 #[derive(Default)]
 struct Ahead {
-    /// Its memory is used for all keys.
+    /// The current key. The buffer is reused.
     key: Vec<u8>,
     /// False before the first key.
     is_at_key: bool,
     is_decided: bool,
-    /// Entries behind the one that has decided.
+    /// The number of entries after the winning one.
     hidden: u32,
-    /// The version that a marker took back last.
+    /// The most recently retracted version.
     retracted: Option<Version>,
 }
 
 impl Ahead {
-    /// The merge is at an entry of this key.
+    /// Records that the merge is at an entry of this key.
     fn go_to(&mut self, key: &[u8]) {
         if self.is_at_key && self.key == key {
             self.hidden += u32::from(self.is_decided);
@@ -152,7 +156,7 @@ impl Ahead {
         (self.is_at_key, self.is_decided, self.hidden, self.retracted) = (true, false, 0, None);
     }
 
-    /// Whether this entry decides, which the view admits.
+    /// Returns whether this entry wins. The view must admit it.
     fn decides(&mut self, head: &Head) -> bool {
         if self.is_decided || self.retracted == Some(head.version) {
             return false;
@@ -166,11 +170,12 @@ impl Ahead {
     }
 }
 
-/// What is known of a key whose entries come from the lowest version up, of one version the oldest first: the last that is seen decides.
+/// The state of the current key in a backward scan. Versions ascend, with the oldest entry of each version
+/// first, so the last visible entry wins.
 struct Behind {
     key: Bytes,
     decided: Option<Decided>,
-    /// The best of the versions below that of `decided`, in case that one is taken back.
+    /// The best entry with a version below that of `decided`, in case that one is retracted.
     lower: Option<Decided>,
 }
 
@@ -190,18 +195,18 @@ impl Scan {
         Scan { parts, limit, tombstones: false, apart: Apart::Read, ahead, behind, taken: false, ended: None }
     }
 
-    /// One that could not even begin.
+    /// Marks the scan as unable to start without disk I/O.
     pub(crate) fn that_would_read(self) -> Scan {
         Scan { ended: Some(Visited::WouldRead), ..self }
     }
 
-    /// Leaves values that are stored apart from their keys unread: they come empty.
+    /// Skips reading values from blob files. Such values are returned empty.
     #[must_use]
     pub fn keys_only(self) -> Scan {
         Scan { apart: Apart::Empty, ..self }
     }
 
-    /// Leaves out keys whose values are stored apart from them.
+    /// Skips keys whose values are in blob files.
     pub(crate) fn without_blobs(self) -> Scan {
         Scan { apart: Apart::LeftOut, ..self }
     }
@@ -234,15 +239,15 @@ impl Scan {
         }
     }
 
-    /// Lets it look at so much more.
+    /// Replaces the remaining limit, so that a paused scan can continue.
     pub fn renew(&mut self, limit: ScanLimit) {
         self.limit = limit;
     }
 
-    /// Goes on to the next key that is there. Behind the end, or an error, it answers the end.
+    /// Advances to the next visible key. Returns `End` after the end or after an error.
     ///
     /// # Errors
-    /// `Io` and `Damaged` of the files read.
+    /// `Io` and `Damaged` from reading files.
     pub fn step(&mut self) -> Result<Scanned> {
         if let Some(ended) = self.ended {
             return Ok(if ended == Visited::WouldRead { Scanned::WouldRead } else { Scanned::End });
@@ -256,8 +261,8 @@ impl Scan {
         })
     }
 
-    /// Goes on as [`Scan::step`] does, again and again, and shows each key that is there, with what is seen of it, until `each` has enough. That costs
-    /// less. Behind each key it may look at so many entries again.
+    /// Passes each visible key and its entry to `each`, until it breaks. This is cheaper than calling
+    /// [`Scan::step`] repeatedly. After each key, the entry limit is reset to `entries`.
     ///
     /// # Errors
     /// As [`Scan::step`].
@@ -294,8 +299,9 @@ impl Scan {
         }
     }
 
-    /// As [`Scan::visit`], forwards over the only source that is left: most ranges are in one table or memtable, and need no merge. `None`: it has
-    /// gone on to another key, and may have other sources now.
+    /// The fast path of [`Scan::visit`] for a forward scan with one remaining source. Most ranges are in one
+    /// table or memtable, and need no merge. Returns `None` after a seek to the next key, because there may
+    /// then be other sources.
     fn visit_only(
         &mut self,
         entries: u64,
@@ -348,7 +354,7 @@ impl Scan {
         self.note_end_of_visit(visited)
     }
 
-    /// Remembers that the scan is over, if it is.
+    /// Records the end of the scan if `visited` implies it.
     fn note_end_of_visit(&mut self, visited: Result<Option<Visited>>) -> Result<Option<Visited>> {
         match visited {
             Ok(None | Some(Visited::Enough | Visited::LimitReached)) => {}
@@ -361,7 +367,8 @@ impl Scan {
         visited
     }
 
-    /// Leaves out the other entries of the key that the scan is at. One that is written again and again, as a counter is, may have millions.
+    /// Seeks past the remaining entries of the current key. A frequently written key, such as a counter, may
+    /// have millions.
     fn seek_next_key(&mut self) -> Result<()> {
         let low = Bound::Included([&self.ahead.key[..], &[0]].concat().into());
         let bounds = Bounds { low, high: self.parts.high.clone() };
@@ -371,7 +378,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Remembers that the scan is over, if it is; `None`: it would have to read.
+    /// Records the end of the scan if `next` implies it. Returns `None` if the scan needs disk I/O.
     fn note_end<E>(&mut self, next: Result<Next<E>>) -> Result<Option<Next<E>>> {
         match next {
             Ok(Next::Entry(_) | Next::LimitReached) => {}
@@ -389,7 +396,7 @@ impl Scan {
         Ok(found.map(|found| (self.parts.merge.key_bytes(), found)))
     }
 
-    /// What is seen of the next key that is there, at which `ahead` and the merge are then.
+    /// Returns the entry of the next visible key, and leaves `ahead` and the merge at that key.
     fn found_ahead(&mut self) -> Result<Next<Found>> {
         loop {
             if std::mem::take(&mut self.taken) {
@@ -418,7 +425,8 @@ impl Scan {
         }
     }
 
-    /// The next key that is there on the way back. It is decided only when all its entries were seen.
+    /// Returns the next visible key of a backward scan. Its winning entry is known only after all its entries
+    /// have been read.
     fn back(&mut self) -> Result<Next<(Bytes, Found)>> {
         loop {
             if std::mem::take(&mut self.taken) {
@@ -459,7 +467,7 @@ impl Scan {
     }
 }
 
-/// What becomes of the entries that decide.
+/// Filters winning entries and converts them to results.
 struct Sight<'s> {
     cleared: Option<Cleared>,
     tombstones: bool,
@@ -473,7 +481,7 @@ impl Sight<'_> {
         Sight { cleared: parts.cleared, tombstones, apart, access: parts.access, pin: &parts.pin }
     }
 
-    /// Whether a key is there, for which this entry decides.
+    /// Returns whether the scan includes a key with this winning entry.
     fn has(&self, head: &Head) -> bool {
         let is_cleared = self.cleared.is_some_and(|cleared| cleared.deletes(head));
         let is_left_out = head.kind == Kind::BlobPointer && self.apart == Apart::LeftOut;

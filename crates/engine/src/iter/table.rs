@@ -1,4 +1,4 @@
-//! Cursors over one table, and over a level whose tables follow one another.
+//! Cursors over one table, and over a level of non-overlapping tables.
 
 use super::Cursor;
 use super::visible::Bounds;
@@ -10,19 +10,20 @@ use bytes::Bytes;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-/// A cursor over a part of a table. Of a table that came from elsewhere it leaves out what is above the ceiling, and takes everything as late.
+/// A cursor over a key range of a table. For an ingested table, it skips entries above the ceiling and marks
+/// all others as late.
 pub(crate) struct TableCursor {
     iter: TableIter,
     bounds: Bounds,
     backward: bool,
     ceiling: Option<Version>,
     all_late: bool,
-    /// The head where it is; `None` at the end.
+    /// The current entry, or `None` at the end.
     head: Option<Head>,
 }
 
 impl TableCursor {
-    /// A cursor that starts at the first entry of its direction.
+    /// Creates a cursor at the first entry in its direction.
     pub(crate) fn new(
         file: &TableFile,
         space: Space,
@@ -80,7 +81,7 @@ impl TableCursor {
         if self.backward { self.iter.prev() } else { self.iter.next() }
     }
 
-    /// Takes the head where the iterator is, past what is not to be seen.
+    /// Sets `head` to the iterator's current entry, skipping entries above the ceiling.
     fn settle(&mut self) -> Result<()> {
         loop {
             self.head = self.iter.head().copied().filter(|_| self.within());
@@ -88,7 +89,7 @@ impl TableCursor {
             head.late = true;
             let Some(ceiling) = self.ceiling else { return Ok(()) };
             if head.version <= ceiling {
-                // It counts the other store's writes.
+                // The stored sequence belongs to the source store.
                 head.sequence = 0;
                 return Ok(());
             }
@@ -125,7 +126,8 @@ impl Cursor for TableCursor {
 
     fn payload(&self) -> Result<Bytes> {
         if self.ceiling.is_some() && self.head.is_some_and(|head| head.kind == Kind::Clear) {
-            // The first sequence of its batch, in the other store. Here what has exactly its version came with it.
+            // The payload is the first sequence of the clear's batch in the source store. Use 0, so that all
+            // entries at the clear's version count as written with it.
             return Ok(Bytes::from_static(&[0; size_of::<Sequence>()]));
         }
         self.iter.payload()
@@ -137,11 +139,11 @@ impl Cursor for TableCursor {
     }
 }
 
-/// A cursor over the data space of tables whose keys don't overlap. Opens one at a time.
+/// A cursor over the data space of non-overlapping tables. It opens one table at a time.
 pub(crate) struct LevelCursor {
-    /// All of the level: shared, as there may be thousands.
+    /// All tables of the level. The list is shared, because there may be thousands.
     tables: Arc<Vec<Arc<TableFile>>>,
-    /// Those of them that are still to come.
+    /// The indexes of the remaining tables.
     rest: Range<usize>,
     current: Option<TableCursor>,
     bounds: Bounds,
@@ -150,7 +152,7 @@ pub(crate) struct LevelCursor {
 }
 
 impl LevelCursor {
-    /// Over tables in key order.
+    /// Creates a cursor over tables that are sorted by key.
     pub(crate) fn new(
         tables: &Arc<Vec<Arc<TableFile>>>,
         bounds: &Bounds,

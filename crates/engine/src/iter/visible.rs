@@ -1,17 +1,17 @@
-//! Which entries a view admits, and what a clear of the tree makes of them.
+//! Determines which entries a view admits, and which of them a clear of the tree deletes.
 
 use crate::sst::Head;
 use crate::types::{Sequence, Version};
 use std::ops::Bound;
 
-/// A view, reduced to numbers.
+/// A view with its snapshot resolved to a sequence.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Visibility<H = Vec<Version>> {
-    /// The highest version.
+    /// The highest visible version.
     pub(crate) at: Version,
-    /// The last sequence.
+    /// The highest visible sequence.
     pub(crate) upto: Sequence,
-    /// Versions that are not seen.
+    /// The hidden versions.
     pub(crate) hidden: H,
 }
 
@@ -21,12 +21,13 @@ impl<H: AsRef<[Version]>> Visibility<H> {
     }
 }
 
-/// The clear that decides for a view.
+/// A clear of a tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cleared {
     pub(crate) version: Version,
     pub(crate) sequence: Sequence,
-    /// The first sequence of the clear's batch: at the same version, what was written before it is deleted, what came with it or later lives.
+    /// The first sequence of the clear's batch. At the clear's version, earlier entries are deleted, and
+    /// entries from this sequence on are kept.
     pub(crate) batch: Sequence,
 }
 
@@ -36,7 +37,8 @@ impl Cleared {
     }
 }
 
-/// All clears of a tree, lowest first, each with what took it back. A list is never changed, only replaced.
+/// All clears of a tree in ascending order, each with its retraction. The list is never modified, only
+/// replaced.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Clears {
     pub(crate) marks: Vec<ClearMark>,
@@ -45,12 +47,12 @@ pub(crate) struct Clears {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClearMark {
     pub(crate) cleared: Cleared,
-    /// The sequence of the retract that took it back.
+    /// The sequence at which the clear was retracted.
     pub(crate) retracted: Option<Sequence>,
 }
 
 impl ClearMark {
-    /// Whether the view sees the clear, and not that it was taken back.
+    /// Returns whether the view sees the clear and does not see its retraction.
     pub(crate) fn stands<H: AsRef<[Version]>>(&self, view: &Visibility<H>) -> bool {
         view.admits(self.cleared.version, self.cleared.sequence)
             && self.retracted.is_none_or(|retract| retract > view.upto)
@@ -78,7 +80,7 @@ impl Clears {
         Clears { marks }
     }
 
-    /// The highest clear that a view sees.
+    /// Returns the highest clear that a view sees.
     pub(crate) fn seen<H: AsRef<[Version]>>(&self, view: &Visibility<H>) -> Option<Cleared> {
         self.marks.iter().rev().find(|mark| mark.stands(view)).map(|mark| mark.cleared)
     }
@@ -96,7 +98,7 @@ impl Bounds {
         Bounds { low: Bound::Unbounded, high: Bound::Unbounded }
     }
 
-    /// The keys that begin with `prefix`.
+    /// Returns the bounds of the keys that begin with `prefix`.
     pub(crate) fn prefix(prefix: &[u8]) -> Bounds {
         let mut end = prefix.to_vec();
         while end.last() == Some(&u8::MAX) {
@@ -112,12 +114,12 @@ impl Bounds {
         Bounds { low: Bound::Included(bytes::Bytes::copy_from_slice(prefix)), high }
     }
 
-    /// Whether a key from `smallest` to `largest` can lie between.
+    /// Returns whether the bounds overlap the range from `smallest` to `largest`.
     pub(crate) fn overlaps(&self, smallest: &[u8], largest: &[u8]) -> bool {
         !self.lie_above(largest) && !self.lie_below(smallest)
     }
 
-    /// Whether all keys between lie above this one.
+    /// Returns whether all keys within the bounds are above `key`.
     pub(crate) fn lie_above(&self, key: &[u8]) -> bool {
         match &self.low {
             Bound::Included(low) => key < &low[..],
@@ -126,7 +128,7 @@ impl Bounds {
         }
     }
 
-    /// Whether all keys between lie below this one.
+    /// Returns whether all keys within the bounds are below `key`.
     pub(crate) fn lie_below(&self, key: &[u8]) -> bool {
         match &self.high {
             Bound::Included(high) => key > &high[..],

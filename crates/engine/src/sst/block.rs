@@ -1,4 +1,4 @@
-//! Reads one block of entries. Nothing here trusts the bytes: a checksum guards them, yet every step is bounds-checked.
+//! Reads one block of entries. Although a checksum protects the bytes, every access is bounds-checked.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -12,27 +12,27 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 
-/// A block whose bytes make no sense, and where in it.
+/// The error for a malformed block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed {
     /// Offset in the raw block.
     pub(crate) at: usize,
-    /// What should be there.
+    /// A description of the expected data.
     pub(crate) expected: &'static str,
 }
 
-/// A raw block, its tail checked. Clones share the bytes.
+/// An uncompressed block whose tail has been validated. Clones share the bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Block {
     bytes: Bytes,
-    /// Where the entries end and the restart points begin.
+    /// The offset at which the entries end and the restart points begin.
     entries_end: usize,
     groups: usize,
     buckets: usize,
     base_version: Version,
 }
 
-/// One entry in a block, its key as a difference from the one before.
+/// One entry of a block. Its key is prefix-compressed against the previous key.
 #[derive(Debug, Clone)]
 pub(super) struct Raw {
     pub(super) head: Head,
@@ -65,12 +65,12 @@ impl Block {
         Ok(Block { bytes, entries_end, groups, buckets, base_version })
     }
 
-    /// Bytes held in memory.
+    /// Returns the size of the block in memory, in bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// A part of the block that shares its memory.
+    /// Returns a slice that shares the block's memory.
     pub(super) fn slice(&self, range: Range<usize>) -> Bytes {
         if range.is_empty() { Bytes::new() } else { self.bytes.slice(range) }
     }
@@ -83,7 +83,7 @@ impl Block {
         self.entries_end
     }
 
-    /// Where group `group` begins.
+    /// Returns the offset at which `group` begins.
     pub(super) fn restart(&self, group: usize) -> Result<usize, Malformed> {
         let at = self.entries_end + 4 * group;
         let start = Reader::at(&self.bytes, at).u32().map(|start| start as usize);
@@ -92,7 +92,7 @@ impl Block {
             .ok_or(Malformed { at, expected: "a restart point before the end of the entries" })
     }
 
-    /// The entry that starts at `position`, and where the next one does.
+    /// Returns the entry that starts at `position`, and the offset of the next one.
     #[inline]
     pub(super) fn entry(&self, position: usize) -> Result<(Raw, usize), Malformed> {
         let entries = self.bytes.get(..self.entries_end).unwrap_or_default();
@@ -127,8 +127,8 @@ impl Block {
         self.bytes.get(range.clone()).unwrap_or_default()
     }
 
-    /// The group to start from to meet the first entry of `key`: from the in-block hash, `None` if that says that the key is not
-    /// here.
+    /// Returns the group from which to search for the first entry of `key`, or `None` if the in-block hash
+    /// index shows that the key is absent.
     fn group_of(&self, key: &[u8], hash: u64, at: Version) -> Result<Option<usize>, Malformed> {
         if self.buckets > 0 {
             let position = self.entries_end + 4 * self.groups + bucket_of(hash, self.buckets);
@@ -141,7 +141,7 @@ impl Block {
         self.group_before(key, at).map(Some)
     }
 
-    /// The last group whose first entry is before `(key, at)`, or the first group.
+    /// Returns the last group whose first entry is before `(key, at)`, or the first group.
     fn group_before(&self, key: &[u8], at: Version) -> Result<usize, Malformed> {
         let (mut low, mut high) = (0, self.groups);
         while high - low > 1 {
@@ -156,8 +156,8 @@ impl Block {
         Ok(low)
     }
 
-    /// Shows `visit` the entries of `key` with a version of at most `at`, newest first. Answers whether it ran to the block's end,
-    /// so that the next block may hold more of them.
+    /// Passes the entries of `key` with a version of at most `at` to `visit`, newest first. Returns whether
+    /// it reached the end of the block, in which case the next block may hold more of them.
     #[inline]
     pub(super) fn visit_key(
         &self,
@@ -168,8 +168,9 @@ impl Block {
     ) -> Result<bool, Malformed> {
         let Some(group) = self.group_of(key, hash, at)? else { return Ok(false) };
         let mut position = self.restart(group)?;
-        // How many leading bytes the sought key shares with the entry before, which is before it. An entry that shares more
-        // with that one is before the sought key too; one that shares less, behind it.
+        // `matched` is the length of the prefix that `key` shares with the previous entry, which sorts before
+        // it. An entry that shares more with the previous entry also sorts before `key`; one that shares less
+        // sorts after it.
         let mut matched = 0;
         while position < self.entries_end {
             let (raw, next) = self.entry(position)?;
@@ -202,18 +203,18 @@ impl Block {
     }
 }
 
-/// The internal order without sequences: key up, version down.
+/// Compares in internal order, ignoring sequences: ascending key, then descending version.
 pub(super) fn compare(key: &[u8], version: Version, other: &[u8], other_version: Version) -> Ordering {
     key.cmp(other).then(other_version.cmp(&version))
 }
 
-/// A place among a block's entries that moves both ways.
+/// A bidirectional cursor over the entries of a block.
 pub(super) struct BlockCursor {
     block: Block,
     current: Option<Raw>,
-    /// Where the current entry starts.
+    /// The offset of the current entry.
     position: usize,
-    /// Where the one behind it starts.
+    /// The offset of the next entry.
     next: usize,
     key: Vec<u8>,
 }
@@ -223,7 +224,7 @@ impl BlockCursor {
         BlockCursor { block, current: None, position: 0, next: 0, key: Vec::new() }
     }
 
-    /// Takes another block, keeping the memory of the key.
+    /// Switches to another block, reusing the key buffer.
     pub(super) fn reset(&mut self, block: Block) {
         self.block = block;
         self.current = None;
@@ -250,7 +251,7 @@ impl BlockCursor {
         self.before(self.block.entries_end())
     }
 
-    /// The first entry that is not before `(key, version)`; none if all do.
+    /// Moves to the first entry that is not before `(key, version)`, or past the end if there is none.
     pub(super) fn seek(&mut self, key: &[u8], version: Version) -> Result<(), Malformed> {
         self.restart(self.block.group_before(key, version)?)?;
         self.advance()?;
@@ -285,7 +286,7 @@ impl BlockCursor {
         Ok(())
     }
 
-    /// Moves to the entry before, or before the first.
+    /// Moves to the previous entry, or before the first.
     pub(super) fn retreat(&mut self) -> Result<(), Malformed> {
         self.before(self.position)
     }

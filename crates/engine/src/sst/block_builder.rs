@@ -1,17 +1,17 @@
-//! Writes one block of entries. The layout is drawn in `docs/formats/table.md`.
+//! Writes one block of entries. The layout is described in `docs/formats/table.md`.
 
 use crate::codec::{common_prefix, put_varint, zigzag};
 use crate::types::{Kind, Sequence, Version};
 
-/// Entries from one restart point to the next: within a group keys are stored as differences.
+/// The number of entries between restart points. Keys are prefix-compressed within such a group.
 pub(crate) const GROUP_ENTRIES: usize = 16;
-/// Groups that the in-block hash can distinguish.
+/// The maximum number of groups that the in-block hash index can distinguish.
 pub(crate) const HASHED_GROUPS_MAX: usize = 253;
 /// A bucket that no key of the block falls into.
 pub(crate) const BUCKET_EMPTY: u8 = 255;
 /// A bucket that keys of several groups fall into.
 pub(crate) const BUCKET_SHARED: u8 = 254;
-/// Bytes at the end of a block: base version, groups, buckets.
+/// The size of a block's tail, which holds the base version and the numbers of groups and buckets.
 pub(crate) const TAIL_BYTES: usize = 14;
 
 pub(crate) const FLAG_KIND: u8 = 0b0000_0111;
@@ -24,7 +24,7 @@ pub(crate) const FLAG_SEQUENCE: u8 = 0b0100_0000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) version: Version,
-    /// 0 where no live snapshot needed it when the table was written.
+    /// The sequence, or 0 if no live snapshot needed it when the table was written.
     pub(crate) sequence: Sequence,
     pub(crate) kind: Kind,
     pub(crate) late: bool,
@@ -40,12 +40,12 @@ pub(crate) struct BlockBuilder {
     in_group: usize,
     base_version: Version,
     last_key: Vec<u8>,
-    /// Hash and group of each key that has a first entry here; empty for blocks without an in-block hash.
+    /// The hash of each distinct key and the group of its first entry. Empty for blocks without a hash index.
     keys: Vec<(u64, usize)>,
 }
 
 impl BlockBuilder {
-    /// Adds an entry; `hash` is its key's, `None` in spaces that are not looked up by key.
+    /// Adds an entry. `hash` is the hash of its key, or `None` in spaces that are not looked up by key.
     pub(crate) fn add(&mut self, key: &[u8], hash: Option<u64>, head: &Head, payload: &[u8]) {
         let first = self.restarts.is_empty();
         if first {
@@ -98,12 +98,13 @@ impl BlockBuilder {
         self.restarts.is_empty()
     }
 
-    /// The raw length if the block ended now.
+    /// Returns the uncompressed size that the block would have if it were finished now.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() + 4 * self.restarts.len() + self.keys.len() * 4 / 3 + TAIL_BYTES
     }
 
-    /// The raw block; [`BlockBuilder::clear`] makes space for the next.
+    /// Finishes the block and returns it uncompressed. Call [`BlockBuilder::clear`] before starting the next
+    /// one.
     pub(crate) fn finish(&mut self) -> &[u8] {
         for restart in &self.restarts {
             self.bytes.extend_from_slice(&restart.to_le_bytes());
@@ -140,7 +141,8 @@ impl BlockBuilder {
     }
 }
 
-/// The bucket of a key among `count`. Takes the hash's low half: the filter's lines take the high one.
+/// Returns a key's bucket out of `count`. Uses the low half of the hash, because the filter selects its line
+/// with the high half.
 pub(crate) fn bucket_of(hash: u64, count: usize) -> usize {
     (((hash & 0xffff_ffff) * count as u64) >> 32) as usize
 }

@@ -3,7 +3,7 @@
 
 #![warn(clippy::indexing_slicing)]
 
-/// Bytes of a line.
+/// The size of a cache line.
 const LINE_BYTES: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct Filter {
     probes: u32,
 }
 
-/// The number of probes that is best for so many bits a key, within a line.
+/// Returns the optimal number of probes within a line for `bits_per_key`.
 pub(crate) fn probes_for(bits_per_key: u32) -> u32 {
     (bits_per_key * 69 / 100).clamp(1, 12)
 }
@@ -40,7 +40,8 @@ impl Filter {
         filter
     }
 
-    /// Reads what [`Filter::encode`] wrote; `None` if the length is not one of a filter.
+    /// Decodes the output of [`Filter::encode`]. Returns `None` if the length or the number of probes is
+    /// invalid.
     pub(crate) fn decode(bytes: &[u8], probes: u32) -> Option<Filter> {
         if bytes.is_empty() || !bytes.len().is_multiple_of(LINE_BYTES) || !(1..=12).contains(&probes) {
             return None;
@@ -58,7 +59,7 @@ impl Filter {
         self.lines.iter().flat_map(|line| line.0).flat_map(u64::to_le_bytes).collect()
     }
 
-    /// Whether the key with this hash may be in the table; `false` is certain.
+    /// Returns whether the key with this hash may be in the table. There are no false negatives.
     #[inline]
     pub(crate) fn may_contain(&self, hash: u64) -> bool {
         let Some(line) = self.lines.get(self.line_of(hash)) else { return true };
@@ -70,7 +71,7 @@ impl Filter {
         self.probes
     }
 
-    /// Bytes held in memory.
+    /// Returns the size of the filter in memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.lines.len() * LINE_BYTES
     }
@@ -81,7 +82,8 @@ impl Filter {
     }
 }
 
-/// The bits of a key within its line, from the low half of the hash: the top nine bits of a product that is multiplied on and on.
+/// Yields a key's bit positions within its line. The low half of the hash is multiplied repeatedly, and each
+/// position is the top nine bits of a product.
 #[inline]
 fn bits_of(hash: u64, probes: u32) -> impl Iterator<Item = u32> {
     let start = (hash as u32).wrapping_mul(0x9e37_79b9);

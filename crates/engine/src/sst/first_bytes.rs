@@ -1,11 +1,14 @@
-//! How many entries there are by the first byte of their keys: callers mark the kind of a key by it.
+//! Counts the entries of a table by the first byte of their keys, which callers use to mark the type of a
+//! key.
 
 use crate::codec::{Reader, put_varint};
 
-/// Bytes that are told apart. Keys without such a mark begin with any byte, and need not be counted.
+/// The maximum number of distinct first bytes. More indicate that the keys have no type byte, so the counts
+/// are not needed.
 const TOLD_APART_MAX: usize = 16;
 
-/// The counts, in the order of the first appearance; `None` if there are too many bytes, or an earlier program did not count.
+/// The counts in order of first appearance. `None` if there are too many distinct bytes, or the table is from
+/// a release that did not count them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FirstBytes(Option<Vec<(u8, u64)>>);
 
@@ -16,7 +19,7 @@ impl FirstBytes {
     #[inline]
     pub(crate) fn count(&mut self, key: &[u8]) {
         let (Some(counts), Some(&first)) = (&mut self.0, key.first()) else { return };
-        // Keys come in order: it is the last one, or a new one.
+        // Keys arrive sorted, so the byte is either the last one or a new one.
         if let Some((_, count)) = counts.last_mut().filter(|(byte, _)| *byte == first) {
             *count += 1;
         } else if counts.len() < TOLD_APART_MAX {
@@ -26,7 +29,7 @@ impl FirstBytes {
         }
     }
 
-    /// How many entries have a key that begins with this byte; `None` if that is not known.
+    /// Returns the number of entries whose key begins with this byte, or `None` if it is unknown.
     pub(crate) fn of(&self, first: u8) -> Option<u64> {
         let counts = self.0.as_ref()?;
         Some(counts.iter().find(|(byte, _)| *byte == first).map_or(0, |(_, count)| *count))

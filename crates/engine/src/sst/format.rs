@@ -1,4 +1,5 @@
-//! The outermost layer of a table file: stored blocks with their trailers, and the footer. Drawn in `docs/formats/table.md`.
+//! The framing of a table file: stored blocks with their trailers, and the footer. See
+//! `docs/formats/table.md`.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -13,11 +14,11 @@ use std::path::Path;
 pub(crate) const MAGIC: [u8; 8] = *b"KVtable\n";
 /// The version of the format that this program writes, and the only one it reads.
 pub(crate) const FORMAT_VERSION: u32 = 1;
-/// Bytes of the footer.
+/// The size of the footer.
 pub(crate) const FOOTER_BYTES: usize = 40;
-/// Bytes behind a block's own: codec, raw length, checksum.
+/// The size of the trailer after each block: codec, uncompressed length and checksum.
 pub(crate) const TRAILER_BYTES: usize = 13;
-/// Largest raw block: the largest value that settings allow, its key and space for the rest.
+/// The maximum uncompressed size of a block. It fits the largest allowed value with its key and overhead.
 pub(crate) const RAW_BLOCK_BYTES_MAX: usize = 1 << 30;
 
 const CODEC_NONE: u8 = 0;
@@ -26,9 +27,9 @@ const CODEC_LZ4: u8 = 1;
 /// How blocks are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compression {
-    /// As they are.
+    /// No compression.
     None,
-    /// LZ4 where it makes a block at least an eighth smaller, as it is otherwise.
+    /// LZ4 if it makes a block at least an eighth smaller, otherwise no compression.
     Lz4,
 }
 
@@ -49,14 +50,14 @@ impl Compression {
     }
 }
 
-/// Where a block is, its trailer included.
+/// The location of a block, including its trailer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct BlockHandle {
     pub(crate) offset: u64,
     pub(crate) stored_bytes: u64,
 }
 
-/// Compresses blocks and closes them with a trailer; keeps its working memory.
+/// Compresses blocks and appends their trailers, reusing its buffers.
 pub(crate) struct BlockSealer {
     compression: Compression,
     table: CompressTable,
@@ -68,7 +69,8 @@ impl BlockSealer {
         BlockSealer { compression, table: CompressTable::default(), scratch: Vec::new() }
     }
 
-    /// Appends the stored form of `raw` to `out`; it will be at `offset` of the file. Answers the number of bytes appended.
+    /// Appends the stored form of `raw` to `out`, for the given `offset` in the file. Returns the number of
+    /// bytes appended.
     pub(crate) fn seal(&mut self, raw: &[u8], file_id: u64, offset: u64, out: &mut Vec<u8>) -> u64 {
         let start = out.len();
         match self.compress(raw) {
@@ -87,7 +89,7 @@ impl BlockSealer {
         (out.len() - start) as u64
     }
 
-    /// The compressed length in `scratch`, if compression pays.
+    /// Compresses `raw` into `scratch` and returns the compressed length, if the saving is large enough.
     fn compress(&mut self, raw: &[u8]) -> Option<usize> {
         if self.compression == Compression::None {
             return None;
@@ -101,7 +103,7 @@ impl BlockSealer {
     }
 }
 
-/// Checks and unpacks the stored form of a block that was read from `handle` of the file.
+/// Verifies and decompresses a stored block that was read from `offset` of the file.
 pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec<u8>) -> Result<Bytes> {
     let damaged = |expected: String, found: String| Error::damaged(path, offset, expected, found);
     let Some((codec, raw_len, checksum, checked)) = split_trailer(&stored) else {
@@ -134,7 +136,8 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
     }
 }
 
-/// Codec, raw length, checksum, and how many of the leading bytes it covers.
+/// Returns the codec, the uncompressed length, the checksum, and the number of leading bytes that the
+/// checksum covers.
 fn split_trailer(stored: &[u8]) -> Option<(u8, usize, u64, usize)> {
     let mut reader = Reader::at(stored, stored.len().checked_sub(TRAILER_BYTES)?);
     let codec = reader.u8()?;
@@ -143,7 +146,7 @@ fn split_trailer(stored: &[u8]) -> Option<(u8, usize, u64, usize)> {
     Some((codec, raw_len, reader.u64()?, checked))
 }
 
-/// The fixed end of a table.
+/// The fixed-size footer of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Footer {
     /// The id in the file's checksums.
@@ -152,7 +155,7 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// The footer as it is at `offset`.
+    /// Encodes the footer for the given `offset` in the file.
     pub(crate) fn encode(&self, offset: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(&self.properties.offset.to_le_bytes());

@@ -1,6 +1,8 @@
-//! The index of one space of a table: for each block a separator, a key that no entry of the block is behind and every entry of
-//! the next block does. In memory the separators' first eight bytes behind what all share are a flat array of integers: a lookup is
-//! a search over contiguous `u64`s, and whole keys are compared only where these are equal.
+//! The index of one space of a table. For each block it has a separator key: no entry of the block sorts
+//! after it, and every entry of the next block does.
+//!
+//! In memory, the first eight bytes after the separators' common prefix form a flat array. A lookup is thus a
+//! search over contiguous `u64`s, and full keys are compared only on ties.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -19,7 +21,8 @@ pub(crate) struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Adds a block whose last entry is `(key, version)`; `next` is the key of the entry behind it, if there is one.
+    /// Adds a block whose last entry is `(key, version)`. `next` is the key of the following entry, if there
+    /// is one.
     pub(crate) fn add(&mut self, key: &[u8], version: Version, next: Option<&[u8]>, handle: BlockHandle) {
         if self.blocks == 0 {
             self.first_offset = handle.offset;
@@ -42,7 +45,7 @@ impl IndexBuilder {
         self.blocks == 0
     }
 
-    /// The raw index block.
+    /// Returns the uncompressed index block.
     pub(crate) fn finish(self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + 20);
         put_varint(&mut out, self.blocks);
@@ -52,10 +55,12 @@ impl IndexBuilder {
     }
 }
 
-/// The shortest prefix of `next` that is not below `key` … and below `next`; else `key` itself.
+/// Returns the shortest prefix of `next` that is above `key` and below `next`, or `key` itself if no such
+/// prefix is shorter.
 fn separator<'a>(key: &'a [u8], next: &'a [u8]) -> &'a [u8] {
     let common = common_prefix(key, next);
-    // `next` up to and with the first byte that differs is above `key`; it is below `next` only if more follows.
+    // The prefix of `next` through the first differing byte is above `key`. It is below `next` only if more
+    // bytes follow.
     let short = next.get(..common + 1).unwrap_or_default();
     if common < key.len() && short.len() < next.len() && short.len() < key.len() { short } else { key }
 }
@@ -63,26 +68,28 @@ fn separator<'a>(key: &'a [u8], next: &'a [u8]) -> &'a [u8] {
 /// The index of one space in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// What all separators begin with.
+    /// The common prefix of all separators.
     common: Box<[u8]>,
-    /// The eight bytes behind that, big-endian, padded with zeros.
+    /// The eight bytes after the common prefix, big-endian and padded with zeros.
     prefixes: Box<[u64]>,
-    /// The separators without the common part, one behind the other, and where each ends.
+    /// The concatenated separators without the common prefix. `key_ends` holds the end offset of each.
     keys: Box<[u8]>,
     key_ends: Box<[u32]>,
-    /// The version up to which a block reaches into its separator's key; `None` where the next block begins with another key.
+    /// For each block, the version of its last entry if the next block begins with the same key.
     continued: Box<[Option<Version>]>,
-    /// Where each block starts, and where the last ends.
+    /// The start offset of each block, followed by the end offset of the last.
     offsets: Box<[u64]>,
 }
 
 impl Index {
-    /// Reads what [`IndexBuilder::finish`] made; `None` if it is no index of blocks within the first `end` bytes of a file.
+    /// Decodes the output of [`IndexBuilder::finish`]. Returns `None` unless it is a valid index of blocks
+    /// within the first `end` bytes of a file.
     pub(crate) fn decode(bytes: &[u8], end: u64) -> Option<Index> {
         let mut reader = Reader::new(bytes);
         let blocks = reader.varint_len()?;
         let mut offset = reader.varint()?;
-        // Each block takes three bytes of the index at least: what is reserved is bounded by what was read.
+        // Each block takes at least three bytes of the index. This check bounds the allocations by the size
+        // of the input.
         if blocks > bytes.len() / 3 {
             return None;
         }
@@ -114,7 +121,7 @@ impl Index {
         let key = |i: usize| slice_of(keys, ends, i);
         let common = match ends.len() {
             0 => 0,
-            // Separators are sorted: what the first and the last share, all share.
+            // Separators are sorted, so the common prefix of the first and the last is common to all.
             blocks => common_prefix(key(0), key(blocks - 1)),
         };
         let mut short = Vec::with_capacity(keys.len().saturating_sub(common * ends.len()));
@@ -138,12 +145,13 @@ impl Index {
         }
     }
 
-    /// Number of blocks.
+    /// Returns the number of blocks.
     pub(crate) fn len(&self) -> usize {
         self.key_ends.len()
     }
 
-    /// The first block that may hold an entry not before `(key, version)`; [`Index::len`] if none does.
+    /// Returns the first block that may hold an entry at or after `(key, version)`, or [`Index::len`] if
+    /// there is none.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], version: Version) -> usize {
         let Some(rest) = key.strip_prefix(&*self.common) else {
@@ -165,7 +173,7 @@ impl Index {
         first
     }
 
-    /// The version of the last entry of block `i`, if the next block begins with the same key.
+    /// Returns the version of the last entry of block `i`, if the next block begins with the same key.
     pub(crate) fn continues(&self, i: usize) -> Option<Version> {
         self.continued.get(i).copied().flatten()
     }
@@ -175,12 +183,12 @@ impl Index {
         Some(BlockHandle { offset, stored_bytes: end - offset })
     }
 
-    /// Where the blocks of this space end in the file.
+    /// Returns the file offset at which the blocks of this space end.
     pub(crate) fn end(&self) -> u64 {
         self.offsets.last().copied().unwrap_or(0)
     }
 
-    /// Bytes held in memory.
+    /// Returns the size of the index in memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.common.len()
             + self.keys.len()
@@ -189,12 +197,12 @@ impl Index {
             + 8 * self.offsets.len()
     }
 
-    /// The separator of block `i`.
+    /// Returns the separator of block `i`.
     pub(crate) fn separator(&self, i: usize) -> Vec<u8> {
         [&*self.common, self.key(i)].concat()
     }
 
-    /// The separator of block `i` without the common part.
+    /// Returns the separator of block `i` without the common prefix.
     fn key(&self, i: usize) -> &[u8] {
         slice_of(&self.keys, &self.key_ends, i)
     }
@@ -256,7 +264,8 @@ mod tests {
                 let found = index.find(&key, version);
                 let exact = blocks.iter().position(|block| block.iter().any(|(k, v)| compare(k, *v, &key, version).is_ge()));
                 let exact = exact.unwrap_or(blocks.len());
-                // A separator may be above all of its block: then the first entry sought opens the next one.
+                // A separator may be above all entries of its block. The sought entry is then the first of
+                // the next block.
                 let near = found == exact || found + 1 == exact && (exact == blocks.len() || compare(&blocks[exact][0].0, blocks[exact][0].1, &key, version).is_ge());
                 prop_assert!(near, "{} instead of {}", found, exact);
                 if blocks.iter().flatten().any(|(k, v)| *k == key && *v == version) {

@@ -1,4 +1,4 @@
-//! A cursor over one space of a table that seeks and moves both ways. Scans read ahead, past the cache.
+//! A seekable, bidirectional cursor over one space of a table. Scans read ahead, bypassing the cache.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -14,30 +14,31 @@ use crate::types::Version;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Bytes read at once by a scan.
+/// The size of a read-ahead.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
-/// Blocks that miss the cache one behind the other before a cursor reads ahead.
+/// The number of cache misses on consecutive blocks after which a cursor reads ahead.
 const MISSES_BEFORE_READ_AHEAD: u32 = 2;
 
 /// How a cursor gets its blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// From memory only; [`Error::WouldRead`] where that is not enough.
+    /// From memory only. Fails with [`Error::WouldRead`] if disk I/O is needed.
     Memory,
-    /// Through the cache; it reads ahead where blocks are missing one behind the other.
+    /// Through the cache, reading ahead after consecutive misses.
     Cache,
-    /// It will read everything: it reads ahead from the start and leaves the cache alone.
+    /// For reading a whole table: reads ahead from the start and bypasses the cache.
     Bulk,
 }
 
-/// A cursor. Stands on an entry ([`TableIter::head`] is some) or beyond either end.
+/// A cursor over a table. It is either at an entry ([`TableIter::head`] is `Some`) or beyond one of the ends.
 pub(crate) struct TableIter {
     table: Arc<Table>,
     space: Space,
     /// The block that `cursor` is in.
     block: usize,
     cursor: Option<BlockCursor>,
-    /// The index of the block that was read from the file last, and how many before it were so in a row.
+    /// The index of the last block that was read from the file, and the number of consecutive misses before
+    /// it.
     missed: (usize, u32),
     reading: Reading,
     ahead: Vec<u8>,
@@ -54,7 +55,7 @@ impl TableIter {
         TableIter { table, space, block: 0, cursor: None, missed, reading, ahead: Vec::new(), ahead_at: 0 }
     }
 
-    /// A cursor that will read everything.
+    /// Creates a cursor for reading the whole table.
     pub(crate) fn bulk(table: Arc<Table>, space: Space) -> TableIter {
         TableIter::reading(table, space, Reading::Bulk)
     }
@@ -76,7 +77,8 @@ impl TableIter {
     pub(crate) fn seek(&mut self, key: &[u8], version: Version) -> Result<()> {
         let block = self.table.index(self.space).find(key, version);
         self.enter(block, |cursor| cursor.seek(key, version))?;
-        // The separator may be above all of its block: then the next one begins with what was sought.
+        // The separator may be above all entries of its block. The sought entry is then the first of the next
+        // block.
         self.skip_forward()
     }
 
@@ -95,7 +97,7 @@ impl TableIter {
         if cursor.current().is_some() { Ok(()) } else { self.skip_forward() }
     }
 
-    /// Moves to the entry before, or beyond the start. Does nothing beyond either end.
+    /// Moves to the previous entry, or beyond the start. Does nothing beyond either end.
     pub(crate) fn prev(&mut self) -> Result<()> {
         let Some(cursor) = &mut self.cursor else { return Ok(()) };
         let offset = self.block;
@@ -109,26 +111,27 @@ impl TableIter {
         }
     }
 
-    /// The current entry without key and payload; `None` beyond either end.
+    /// Returns the current entry without key and payload, or `None` beyond either end.
     #[inline]
     pub(crate) fn head(&self) -> Option<&Head> {
         Some(&self.cursor.as_ref()?.current()?.head)
     }
 
-    /// The current key; empty beyond either end.
+    /// Returns the current key, which is empty beyond either end.
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         self.cursor.as_ref().filter(|cursor| cursor.current().is_some()).map_or(&[], BlockCursor::key)
     }
 
-    /// The current payload, sharing the block's memory; a blob pointer with its file's id.
+    /// Returns the current payload, which shares the block's memory. A blob pointer is translated to contain
+    /// its file's id.
     pub(crate) fn payload(&self) -> Result<Bytes> {
         let current = self.cursor.as_ref().and_then(|cursor| Some((cursor, cursor.current()?)));
         let Some((cursor, raw)) = current else { return Ok(Bytes::new()) };
         self.table.payload(raw.head.kind, cursor.block(), raw.payload.clone())
     }
 
-    /// The current entry, with a copy of its key.
+    /// Returns the current entry, with a copy of its key.
     #[cfg(test)]
     pub(crate) fn entry(&self) -> Result<Option<InternalEntry>> {
         let Some(&Head { version, sequence, kind, late, expires_at, tag }) = self.head() else {
@@ -138,17 +141,17 @@ impl TableIter {
         Ok(Some(InternalEntry { key, version, sequence, kind, late, expires_at, tag, payload }))
     }
 
-    /// Moves to the first entry of a block: to read around damage.
+    /// Moves to the first entry of a block. Used to skip damaged blocks.
     pub(crate) fn seek_block(&mut self, block: usize) -> Result<()> {
         self.enter(block, |cursor| cursor.first())
     }
 
-    /// The block that the cursor is in.
+    /// Returns the index of the current block.
     pub(crate) fn block(&self) -> usize {
         self.block
     }
 
-    /// How many blocks there are.
+    /// Returns the number of blocks.
     pub(crate) fn blocks(&self) -> usize {
         self.table.index(self.space).len()
     }
@@ -158,7 +161,7 @@ impl TableIter {
         Ok(())
     }
 
-    /// If the cursor is behind its block's last entry, moves to the next block's first.
+    /// If the cursor is past the last entry of its block, moves to the first entry of the next block.
     fn skip_forward(&mut self) -> Result<()> {
         while self.cursor.as_ref().is_some_and(|cursor| cursor.current().is_none()) {
             self.enter(self.block + 1, |cursor| cursor.first())?;
@@ -166,7 +169,8 @@ impl TableIter {
         Ok(())
     }
 
-    /// Takes block `at` and places the cursor in it; beyond the last block there is none.
+    /// Loads block `at` and positions the cursor in it. If there is no such block, the cursor is beyond the
+    /// end.
     fn enter(
         &mut self,
         at: usize,
@@ -214,7 +218,7 @@ impl TableIter {
         }
     }
 
-    /// Reads a stretch that starts (or, moving backward, ends) with the block.
+    /// Reads a range of the file that starts with the block, or ends with it when moving backward.
     fn read_ahead(&mut self, handle: BlockHandle, backward: bool) -> Result<()> {
         let index = self.table.index(self.space);
         let block_end = handle.offset + handle.stored_bytes;

@@ -1,4 +1,4 @@
-//! What the manifest keeps of a table, and how entries point at values in blob files.
+//! The manifest's metadata of a table, and pointers to values in blob files.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -7,7 +7,7 @@ use crate::codec::{Reader, put_varint};
 use crate::types::Sequence;
 use bytes::Bytes;
 
-/// What is known of a table without opening it; is in the manifest.
+/// The metadata of a table. It is stored in the manifest, so it is available without opening the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TableMeta {
     /// The table's id in this store: its file name and cache key. Equals `properties.id` unless the file came from another store.
@@ -16,12 +16,12 @@ pub(crate) struct TableMeta {
     pub(crate) file_bytes: u64,
     /// XXH3 of the whole file, 128 bits.
     pub(crate) hash: u128,
-    /// As in the file, but with this store's ids of the blob files (they differ in a file that came from another store).
+    /// The properties from the file, but with this store's blob file ids, which differ for an ingested table.
     pub(crate) properties: Properties,
 }
 
 impl TableMeta {
-    /// Appends the manifest's form.
+    /// Appends the encoding that the manifest uses.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.id);
         put_varint(out, self.file_bytes);
@@ -31,35 +31,35 @@ impl TableMeta {
         crate::codec::put_prefixed(out, &properties);
     }
 
-    /// Reads what [`TableMeta::encode`] wrote.
+    /// Decodes the output of [`TableMeta::encode`].
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<TableMeta> {
         let (id, file_bytes, hash) = (reader.varint()?, reader.varint()?, reader.u128()?);
         let (properties, _) = Properties::decode(reader.prefixed()?).ok()?;
         Some(TableMeta { id, file_bytes, hash, properties })
     }
 
-    /// The same for a table that came from another store, whose order of writes says nothing here: it counts as written at `sequence`,
-    /// and all that it holds as late.
+    /// Adapts the metadata of an ingested table, whose sequences are meaningless in this store. The table
+    /// counts as written at `sequence`, and all its entries as late.
     pub(crate) fn arrived(mut self, sequence: Sequence) -> TableMeta {
         self.properties.largest_sequence = sequence;
         self.properties.ignore_late_bits();
-        // There it was looked through for that store's markers.
+        // Only the source store's purge markers have been applied to the table.
         self.properties.purged_upto = 0;
         self
     }
 
-    /// The blob files that the table points at.
+    /// Returns the blob files that the table refers to.
     pub(crate) fn blobs(&self) -> &[BlobUse] {
         &self.properties.blobs
     }
 }
 
-/// Where a value is in a blob file: the payload of an entry of kind `BlobPointer`.
+/// The location of a value in a blob file. This is the payload of an entry of kind `BlobPointer`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlobPointer {
-    /// The blob file's id; inside a table, its place in the table's list of blob files.
+    /// The blob file's id or, inside a table, its index in the table's list of blob files.
     pub(crate) file: u64,
-    /// Where the record starts.
+    /// The offset of the record.
     pub(crate) offset: u64,
     /// Length of the record.
     pub(crate) stored_bytes: u64,

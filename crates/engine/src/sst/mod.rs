@@ -1,4 +1,4 @@
-//! Tables: immutable sorted files. The format is drawn in `docs/formats/table.md`.
+//! Tables: immutable sorted files. The format is described in `docs/formats/table.md`.
 
 mod block;
 mod block_builder;
@@ -28,7 +28,7 @@ pub(crate) use properties::{LateBits, Properties};
 pub(crate) use table::{Access, Looked, Lookup, Table, hash_file, hash_file_paced};
 pub(crate) use writer::{TableOptions, TableWriter};
 
-/// Number of spaces: each has blocks and an index of its own.
+/// The number of spaces. Each has its own blocks and index.
 pub(crate) const SPACES: usize = 3;
 
 /// The spaces in the order in which they are in a table.

@@ -1,5 +1,5 @@
-//! What is known of a table without reading its blocks. Stored as tagged fields: a reader skips tags it does not know, so that later
-//! programs can add some without a new format version.
+//! Table properties, which describe a table without its blocks being read. They are stored as tagged fields.
+//! Readers skip unknown tags, so later releases can add fields without a new format version.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -10,14 +10,14 @@ use crate::codec::{Reader, put_prefixed, put_varint};
 use crate::types::{Sequence, Version};
 use bytes::Bytes;
 
-/// How much of one blob file a table points at.
+/// A table's usage of one blob file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlobUse {
     /// The blob file's id.
     pub(crate) file: u64,
-    /// Stored bytes of the values that the table points at.
+    /// The stored size of the values that the table refers to, in bytes.
     pub(crate) bytes: u64,
-    /// How many they are.
+    /// The number of those values.
     pub(crate) values: u64,
 }
 
@@ -35,31 +35,32 @@ pub(crate) enum LateBits {
 /// The properties of a table, as its writer gathered them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Properties {
-    /// The id that the table's writer gave it; part of every checksum, so it stays when the file is shipped.
+    /// The id that the table was written with. It is part of every checksum, so it is unchanged when the file
+    /// is ingested elsewhere.
     pub(crate) id: u64,
-    /// The level that it was written for.
+    /// The level that the table was written for.
     pub(crate) level: u8,
-    /// Entries of the data space.
+    /// The number of data entries.
     pub(crate) entries: u64,
-    /// Tombstones among them.
+    /// The number of data entries that are tombstones.
     pub(crate) tombstones: u64,
-    /// Retract markers among them.
+    /// The number of data entries that are retract markers.
     pub(crate) retracts: u64,
-    /// Entries that are behind a higher version of their key.
+    /// The number of entries that follow a higher version of their key.
     pub(crate) shadowed: u64,
     /// Entries of the data space by the first byte of their keys.
     pub(crate) first_bytes: FirstBytes,
-    /// Every purge marker up to this version had its effect on what was written here.
+    /// All purge markers up to this version were applied when the table was written.
     pub(crate) purged_upto: Version,
     /// Entries of the data space that expire.
     pub(crate) expiring: u64,
-    /// Entries of the space of clears.
+    /// The number of entries in the space of clears.
     pub(crate) clears: u64,
-    /// Entries of the space of notes.
+    /// The number of entries in the space of notes.
     pub(crate) notes: u64,
-    /// Smallest key of the data space; empty if that is.
+    /// The smallest data key, or empty if there is no data.
     pub(crate) smallest_key: Bytes,
-    /// Largest key of the data space; empty if that is.
+    /// The largest data key, or empty if there is no data.
     pub(crate) largest_key: Bytes,
     /// Smallest version of data and clears; `u64::MAX` if there are none.
     pub(crate) smallest_version: Version,
@@ -75,23 +76,23 @@ pub(crate) struct Properties {
     pub(crate) note_versions: Option<(Version, Version)>,
     /// Earliest and latest expiry.
     pub(crate) expiry: Option<(u64, u64)>,
-    /// Largest sequence that any entry had, whether it is stored or not.
+    /// The largest sequence that any entry had, whether or not it is stored.
     pub(crate) largest_sequence: Sequence,
-    /// Unix milliseconds of the injected clock.
+    /// The creation time in Unix milliseconds, by the store's clock.
     pub(crate) created_at_ms: u64,
     /// Bytes of keys and payloads.
     pub(crate) raw_bytes: u64,
-    /// Bytes of the blocks of all spaces as they are stored.
+    /// The stored size of the blocks of all spaces, in bytes.
     pub(crate) stored_bytes: u64,
-    /// How blocks are compressed where it pays.
+    /// The codec for blocks that compress well.
     pub(crate) compression: Compression,
     /// Bytes and probes of the filter; `None` without one.
     pub(crate) filter: Option<(u64, u32)>,
-    /// The blob files that entries point at; a pointer in a block names its place in this list.
+    /// The blob files that entries refer to. A pointer in a block holds an index into this list.
     pub(crate) blobs: Vec<BlobUse>,
 }
 
-/// Where the parts of the file are.
+/// The locations of the filter and the indexes in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Layout {
     pub(crate) filter: Option<BlockHandle>,
@@ -99,7 +100,7 @@ pub(crate) struct Layout {
     pub(crate) indexes: [Option<BlockHandle>; SPACES],
 }
 
-/// The kind of filter: the only one there is.
+/// The identifier of the only kind of filter.
 const FILTER_CACHE_LINE_BLOOM: u64 = 1;
 
 mod tag {
@@ -128,7 +129,7 @@ mod tag {
 }
 
 impl Properties {
-    /// Properties of a table that holds nothing yet.
+    /// Returns the properties of an empty table.
     pub(crate) fn empty(id: u64, level: u8, created_at_ms: u64, compression: Compression) -> Properties {
         Properties {
             id,
@@ -161,7 +162,7 @@ impl Properties {
         }
     }
 
-    /// Entries of all spaces.
+    /// Returns the number of entries in a space.
     pub(crate) fn entries_of(&self, space: Space) -> u64 {
         match space {
             Space::Data => self.entries,
@@ -170,12 +171,12 @@ impl Properties {
         }
     }
 
-    /// Whether the key may be in the data space, by the range alone.
+    /// Returns whether the key is within the range of the data keys.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.entries > 0 && *self.smallest_key <= *key && *key <= *self.largest_key
     }
 
-    /// Whether the key ranges of two tables have a key in common. A table without data has no range.
+    /// Returns whether the key ranges of two tables overlap. A table without data has no range.
     pub(crate) fn overlaps(&self, other: &Properties) -> bool {
         self.entries > 0
             && other.entries > 0
@@ -241,7 +242,8 @@ impl Properties {
         }
     }
 
-    /// Reads what [`Properties::encode`] wrote; the fault's offset and what was expected there otherwise.
+    /// Decodes the output of [`Properties::encode`]. An error gives the offset and a description of what was
+    /// expected.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Properties, Layout), (usize, &'static str)> {
         let mut properties = Properties::empty(0, 0, 0, Compression::None);
         properties.first_bytes = FirstBytes::UNKNOWN;
@@ -293,7 +295,7 @@ impl Properties {
             tag::COMPRESSION => self.compression = Compression::from_byte(u8::try_from(number()?).ok()?)?,
             tag::FILTER => {
                 let (kind, bytes, probes) = (number()?, number()?, number()?);
-                // A filter of a kind unknown here is no filter here: lookups read the block instead.
+                // Ignore a filter of an unknown kind. Lookups then read the block instead.
                 if kind == FILTER_CACHE_LINE_BLOOM {
                     self.filter = Some((bytes, u32::try_from(probes).ok()?));
                 }

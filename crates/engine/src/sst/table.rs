@@ -21,35 +21,36 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes read at once where a whole file is read.
+/// The size of each read when a whole file is read.
 const FILE_READ_BYTES: usize = 1 << 20;
 
 /// Whether a lookup may wait for the device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It may.
+    /// The lookup may block.
     Wait,
-    /// It must not: memory only, the operating system's included.
+    /// The lookup may use only memory, including the operating system's page cache.
     Cached,
 }
 
-/// How a lookup ended.
+/// The outcome of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Looked {
-    /// All that is here was shown, or the visitor had enough.
+    /// All matching entries were visited, or the visitor stopped.
     Done,
-    /// The device would have to be waited for. What was shown so far is not all: start again with [`Access::Wait`].
+    /// The lookup needs disk I/O. The entries visited so far are incomplete; start again with
+    /// [`Access::Wait`].
     WouldRead,
 }
 
-/// What is looked for: entries of a key, newest first.
+/// The parameters of a lookup for the entries of a key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lookup<'a> {
     pub(crate) key: &'a [u8],
     hash: u64,
-    /// Entries above this version are not shown.
+    /// Entries above this version are skipped.
     pub(crate) at: Version,
-    /// Entries above this sequence are not shown.
+    /// Entries above this sequence are skipped.
     pub(crate) max_sequence: Sequence,
 }
 
@@ -62,7 +63,7 @@ impl<'a> Lookup<'a> {
 
 /// An entry that a lookup found.
 pub(crate) struct Candidate<'a> {
-    /// All but key and payload.
+    /// The entry without its key and payload.
     pub(crate) head: Head,
     table: &'a Table,
     block: &'a Block,
@@ -70,7 +71,7 @@ pub(crate) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// The value, sharing the block's memory, or the blob pointer with its file's id.
+    /// Returns the value, which shares the block's memory, or the blob pointer with its file's id.
     pub(crate) fn payload(&self) -> Result<Bytes> {
         self.table.payload(self.head.kind, self.block, self.range.clone())
     }
@@ -130,14 +131,15 @@ impl Table {
         }))
     }
 
-    /// Whether the key may be here, by key range and filter; `false` is certain.
+    /// Returns whether the key may be in the table, according to its key range and filter. There are no false
+    /// negatives.
     #[inline]
     pub(crate) fn may_contain(&self, lookup: &Lookup<'_>) -> bool {
         self.meta.properties.covers(lookup.key)
             && self.filter.as_ref().is_none_or(|filter| filter.may_contain(lookup.hash))
     }
 
-    /// Shows `visit` the entries of the key, in the order (version down, sequence down), until it breaks.
+    /// Passes the entries of the key to `visit`, by descending version and then sequence, until it breaks.
     pub(crate) fn get(
         &self,
         lookup: &Lookup<'_>,
@@ -166,7 +168,7 @@ impl Table {
         }
     }
 
-    /// Adds about so many keys of data, at even distances.
+    /// Appends about `count` evenly spaced data keys to `keys`.
     pub(crate) fn sample(&self, count: u64, keys: &mut Vec<Bytes>) {
         let index = self.index(Space::Data);
         let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, index.len().max(1));
@@ -183,7 +185,8 @@ impl Table {
         }
     }
 
-    /// The block from the cache, else from the file (and then into the cache); `None` if that would wait and must not.
+    /// Returns the block from the cache, or reads and caches it. Returns `None` if that would block and
+    /// `access` forbids it.
     pub(super) fn cached_block(&self, handle: BlockHandle, access: Access) -> Result<Option<Block>> {
         if let Some(block) = self.cache.block(self.key, handle.offset) {
             return Ok(Some(block));
@@ -196,7 +199,8 @@ impl Table {
                 let read = file.read_cached_at(&mut stored, handle.offset);
                 match read.map_err(|e| Error::io("read", &self.path, e))? {
                     Some(len) if len == stored.len() => {}
-                    // Part of it, or nothing, is in the system's memory; a file that is too short shows when it is read for good.
+                    // The block is not entirely in the page cache. A truncated file is detected by the
+                    // blocking read.
                     _ => return Ok(None),
                 }
             }
@@ -206,22 +210,22 @@ impl Table {
         Ok(Some(block))
     }
 
-    /// For iterators: the block, through the cache.
+    /// Reads a block through the cache, for iterators.
     pub(super) fn block(&self, handle: BlockHandle) -> Result<Block> {
         self.cached_block(handle, Access::Wait)?.ok_or(Error::Closed)
     }
 
-    /// For iterators: the block if the cache has it.
+    /// Returns a block if it is cached, for iterators.
     pub(super) fn block_in_memory(&self, handle: BlockHandle) -> Option<Block> {
         self.cache.block(self.key, handle.offset)
     }
 
-    /// For iterators: reads a stretch of the file, past the cache.
+    /// Reads a range of the file, bypassing the cache, for iterators.
     pub(super) fn read_stretch(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
         self.cache.damaged.watch(self.file().and_then(|file| read_exact(&*file, &self.path, buffer, offset)))
     }
 
-    /// Checks and unpacks a block that was read from `offset`.
+    /// Verifies and decompresses a block that was read from `offset`.
     pub(super) fn decode(&self, stored: Vec<u8>, offset: u64) -> Result<Block> {
         let raw =
             self.cache.damaged.watch(open_block(&self.path, self.meta.properties.id, offset, stored))?;
@@ -237,7 +241,8 @@ impl Table {
         self.cache.damaged.note(Error::damaged(&self.path, block, what.expected, found))
     }
 
-    /// The payload as the rest of the engine takes it: blob pointers with their file's id.
+    /// Returns a payload in the form that the rest of the engine expects, in which blob pointers contain
+    /// their file's id.
     pub(super) fn payload(&self, kind: Kind, block: &Block, range: Range<usize>) -> Result<Bytes> {
         let bytes = block.slice(range);
         if kind != Kind::BlobPointer {
@@ -273,7 +278,7 @@ impl Drop for Table {
 }
 
 impl TableMeta {
-    /// Gathers from the file itself what the manifest would say, for a table that comes from elsewhere: `id` is its name here.
+    /// Computes the metadata of an ingested table by reading its file. `id` is its id in this store.
     pub(crate) fn of_file(fs: &dyn Fs, path: &Path, id: u64) -> Result<TableMeta> {
         let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
         let (file_bytes, hash) = hash_file(&*file, path)?;
@@ -282,7 +287,7 @@ impl TableMeta {
     }
 }
 
-/// What is read of a table when it is opened.
+/// The parts of a table that are read when it is opened.
 struct Parts {
     properties: Properties,
     filter: Option<Filter>,
@@ -358,12 +363,12 @@ fn read_exact(file: &dyn File, path: &Path, buffer: &mut [u8], offset: u64) -> R
     ))
 }
 
-/// Length and hash of a whole file.
+/// Returns the length and hash of a whole file.
 pub(crate) fn hash_file(file: &dyn File, path: &Path) -> Result<(u64, u128)> {
     Ok(hash_file_paced(file, path, &mut |_| ControlFlow::Continue(()))?.unwrap_or_default())
 }
 
-/// As [`hash_file`], and calls `pace` with the length of each read. `None` if that has stopped it.
+/// Like [`hash_file`], but calls `pace` with the length of each read. Returns `None` if `pace` breaks.
 pub(crate) fn hash_file_paced(
     file: &dyn File,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Walks a block or a table whatever its bytes are: for fuzzing.
+//! Traverses a block or table with arbitrary contents, for fuzzing.
 
 use super::block::{Block, BlockCursor, Malformed};
 use super::{Table, TableIter};
@@ -7,7 +7,7 @@ use crate::types::Space;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Reads an unpacked block from end to end, and seeks in it.
+/// Reads an uncompressed block from end to end, and seeks in it.
 pub(crate) fn walk_block(bytes: &[u8]) -> Result<usize, Malformed> {
     let mut cursor = BlockCursor::new(Block::new(Bytes::copy_from_slice(bytes))?);
     let mut entries = 0;

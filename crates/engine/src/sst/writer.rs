@@ -1,4 +1,5 @@
-//! Writes a table: to a temporary name, synced, then renamed. Nothing of it is seen under its name before it is whole and durable.
+//! Writes a table under a temporary name, syncs it, and then renames it. It is never visible under its final
+//! name before it is complete and durable.
 
 use super::block_builder::{BlockBuilder, Head};
 use super::filter::Filter;
@@ -16,20 +17,20 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How a table is written.
+/// The options for writing a table.
 #[derive(Debug, Clone)]
 pub(crate) struct TableOptions {
-    /// The level that it is written for.
+    /// The level that the table is written for.
     pub(crate) level: u8,
-    /// Raw size at which a block is closed, in bytes.
+    /// The uncompressed size at which a block is closed, in bytes.
     pub(crate) block_bytes: usize,
     /// Compression of blocks.
     pub(crate) compression: Compression,
     /// Bits of filter for each key; 0 for no filter.
     pub(crate) filter_bits_per_key: u32,
-    /// Unix milliseconds by the store's clock.
+    /// The creation time in Unix milliseconds, by the store's clock.
     pub(crate) created_at_ms: u64,
-    /// Every purge marker up to this version had its effect on what is written.
+    /// All purge markers up to this version have been applied to the entries.
     pub(crate) purged_upto: Version,
 }
 
@@ -46,7 +47,7 @@ impl Default for TableOptions {
     }
 }
 
-/// A table being written. Dropped before [`TableWriter::finish`] it leaves no file.
+/// A table that is being written. Dropping it before [`TableWriter::finish`] removes the file.
 pub(crate) struct TableWriter {
     path: PathBuf,
     output: Output,
@@ -83,11 +84,12 @@ impl TableWriter {
         })
     }
 
-    /// Adds an entry: space after space, within each in the internal order. Its sequence is stored only if `keep_sequence`, that is,
-    /// if a live snapshot needs it. A blob pointer names the file by its id.
+    /// Adds an entry. Entries must be ordered by space, then in internal order. The sequence is stored only
+    /// if `keep_sequence` is set, which means that a live snapshot needs it. A blob pointer must contain its
+    /// file's id.
     ///
     /// # Errors
-    /// `Invalid` if the order is broken or the key too long; `Io` if the file can't be written.
+    /// `Invalid` if the entry is out of order or the key is too long; `Io` if the file cannot be written.
     pub(crate) fn add(&mut self, space: Space, entry: &InternalEntry, keep_sequence: bool) -> Result<()> {
         let sequence = if keep_sequence { entry.sequence } else { 0 };
         let new_key = self.check_order(space, entry)?;
@@ -121,7 +123,7 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Whether the entry opens a new key; an error if it may not be here.
+    /// Returns whether the entry starts a new key, or an error if it is out of order or its key is too long.
     fn check_order(&self, space: Space, entry: &InternalEntry) -> Result<bool> {
         if entry.key.len() > KEY_BYTES_MAX {
             return Err(Error::Invalid(format!("a key of {} bytes can't stand in a table", entry.key.len())));
@@ -144,7 +146,7 @@ impl TableWriter {
         )))
     }
 
-    /// The pointer with the table's own number of its blob file.
+    /// Replaces the file id in a blob pointer with its index in the table's list of blob files.
     fn localise(&mut self, payload: &[u8]) -> Result<Bytes> {
         let pointer = BlobPointer::decode(payload);
         let mut pointer = pointer.ok_or_else(|| Error::Invalid("a blob pointer that is none".into()))?;
@@ -200,18 +202,18 @@ impl TableWriter {
         }
     }
 
-    /// Says that the table means entries up to this sequence, though it may purge which.
+    /// Records that the table covers writes up to this sequence, even if those entries were dropped.
     pub(crate) fn cover_sequence(&mut self, sequence: Sequence) {
         self.properties.largest_sequence = self.properties.largest_sequence.max(sequence);
     }
 
-    /// Bytes that the file would have, were it finished now; good to a block.
+    /// Estimates the size that the file would have if it were finished now, to within one block.
     pub(crate) fn estimated_bytes(&self) -> u64 {
         let filter = self.hashes.len() * self.options.filter_bits_per_key as usize / 8;
         self.output.offset() + (self.block.len() + filter) as u64
     }
 
-    /// Whether nothing was added.
+    /// Returns whether no entry was added.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.last.is_none()
@@ -232,8 +234,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Writes what remains, syncs the file and gives it its name. The folder's sync is left to the
-    /// caller, which may have more files.
+    /// Writes the remaining parts, then syncs and renames the file. The caller must sync the directory,
+    /// because it may have more files.
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         self.close_block(None)?;
         let mut layout = Layout::default();
@@ -260,7 +262,7 @@ impl TableWriter {
     }
 }
 
-/// Appends a block; answers where it is.
+/// Appends a block and returns its location.
 fn seal(output: &mut Output, sealer: &mut BlockSealer, file_id: u64, raw: &[u8]) -> Result<BlockHandle> {
     let offset = output.offset();
     let stored_bytes = sealer.seal(raw, file_id, offset, output.buffer());

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// Where a store's tables and blobs are and what reads them.
+/// The directories of a store's tables and blob files, and the file system and cache that are used to read
+/// them.
 pub(crate) struct Files {
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) cache: Arc<Cache>,
@@ -35,8 +36,8 @@ impl Files {
     }
 }
 
-/// Files that nothing points at any more. Dropping the last pin only adds the name here; the
-/// background removes them.
+/// Obsolete files that await removal. Dropping the last reference only adds the path here; a background
+/// thread removes the file.
 #[derive(Default)]
 pub(crate) struct Graveyard {
     dead: Mutex<Vec<PathBuf>>,
@@ -47,7 +48,7 @@ impl Graveyard {
         self.dead.lock().push(path.to_owned());
     }
 
-    /// Removes what lies here. A file that can't be removed now is found as an orphan at the next start.
+    /// Removes the queued files. A file that cannot be removed now is found as an orphan at the next start.
     pub(crate) fn sweep(&self, fs: &dyn Fs) {
         let dead = std::mem::take(&mut *self.dead.lock());
         for path in dead {
@@ -58,7 +59,8 @@ impl Graveyard {
     }
 }
 
-/// A table of the file set. Opened when it is first read; its file goes when it has left the set and the last reader is done.
+/// A table of the file set. It is opened on its first read, and its file is removed once it has left the set
+/// and the last reader is done.
 pub(crate) struct TableFile {
     pub(crate) meta: TableMeta,
     pub(crate) foreign: Option<Foreign>,
@@ -86,12 +88,12 @@ impl TableFile {
         self.files.table_path(self.meta.id)
     }
 
-    /// Whether readers must treat every entry as late, whatever its stored bit says.
+    /// Returns whether readers must treat every entry as late, regardless of its stored bit.
     pub(crate) fn is_all_late(&self) -> bool {
         self.foreign.is_some() || self.meta.properties.late_bits == LateBits::Ignored
     }
 
-    /// The open table.
+    /// Returns the table, opening it if necessary.
     pub(crate) fn table(&self) -> Result<&Arc<Table>> {
         if let Some(table) = self.open.get() {
             return Ok(table);
@@ -102,12 +104,12 @@ impl TableFile {
         Ok(self.open.get_or_init(|| table))
     }
 
-    /// The table if it is open already.
+    /// Returns the table if it is already open.
     pub(crate) fn table_if_open(&self) -> Option<&Arc<Table>> {
         self.open.get()
     }
 
-    /// Says that the file left the set durably: it is removed with the last pin.
+    /// Marks the file as durably removed from the set. It is deleted after the last reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
         self.removed.store(true, Relaxed);
     }
@@ -116,7 +118,7 @@ impl TableFile {
 impl Drop for TableFile {
     fn drop(&mut self) {
         if self.removed.load(Relaxed) {
-            // Closed first: its blocks leave the cache.
+            // Close the table first, so that the cache releases it.
             self.open.take();
             self.files.cache.damaged.forget(&self.path());
             self.files.graveyard.bury(&self.path());
@@ -124,14 +126,14 @@ impl Drop for TableFile {
     }
 }
 
-/// A tree's tables. Never changed, only replaced.
+/// The tables of a tree. The value is never modified, only replaced.
 #[derive(Clone, Default)]
 pub(crate) struct Levels {
     levels: [Arc<Vec<Arc<TableFile>>>; LEVELS],
 }
 
 impl Levels {
-    /// The tables that the manifest lists for a tree.
+    /// Builds the levels from a tree's manifest record.
     pub(crate) fn of(record: &TreeRecord, files: &Arc<Files>) -> Levels {
         let mut levels = Levels::default();
         for (level, tables) in record.levels.iter().enumerate() {
@@ -142,22 +144,22 @@ impl Levels {
         levels
     }
 
-    /// The tables of a level: of level 0 the newest first, of others by key.
+    /// Returns the tables of a level: newest first for level 0, and by key for the others.
     pub(crate) fn level(&self, level: usize) -> &[Arc<TableFile>] {
         self.levels.get(level).map_or(&[], |tables| tables)
     }
 
-    /// All levels, from 0 down.
+    /// Iterates over all levels, starting with level 0.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Vec<Arc<TableFile>>>> {
         self.levels.iter()
     }
 
-    /// All tables, the newest source first.
+    /// Iterates over all tables, the newest source first.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<TableFile>> {
         self.levels.iter().flat_map(|tables| tables.iter())
     }
 
-    /// The table of a deeper level that may hold the key.
+    /// Returns the table that may hold the key, in a level other than 0.
     pub(crate) fn covering(&self, level: usize, key: &[u8]) -> Option<&Arc<TableFile>> {
         let tables = self.level(level);
         let index = tables.partition_point(|t| *t.meta.properties.largest_key < *key);
@@ -175,8 +177,9 @@ impl Levels {
         tables.insert(position, table);
     }
 
-    /// Whether these tables can be merged or moved into level `to` without passing another table of level 0.
-    /// The inputs from level 0 must be adjacent, and they must be its oldest tables if they leave it.
+    /// Returns whether these tables can be merged or moved into level `to` without passing another table of
+    /// level 0. The inputs from level 0 must be adjacent, and they must be its oldest tables if they leave
+    /// it.
     pub(crate) fn keeps_order(&self, inputs: &[u64], to: usize) -> bool {
         let is_input = |table: &&Arc<TableFile>| inputs.contains(&table.id());
         let mut older = self.level(0).iter().skip_while(|table| !is_input(table)).skip_while(is_input);
@@ -196,7 +199,7 @@ impl Levels {
         }
     }
 
-    /// Takes a table out and answers it, with its level.
+    /// Removes a table and returns it with its level.
     pub(crate) fn remove(&mut self, id: u64) -> Option<(usize, Arc<TableFile>)> {
         for (level, tables) in self.levels.iter_mut().enumerate() {
             if let Some(index) = tables.iter().position(|t| t.id() == id) {

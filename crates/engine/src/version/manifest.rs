@@ -1,5 +1,5 @@
-//! The manifest: a log of edits of the file set. A store that opens never appends to an old one; it writes a new one that begins with the
-//! whole state, and points `CURRENT` at it.
+//! The manifest: a log of edits to the file set. Opening a store never appends to an old manifest. It writes
+//! a new one that begins with the whole state, and points `CURRENT` at it.
 //!
 //! ```text
 //! MANIFEST-NNNNNN = head · edit · edit · edit · …     every edit twice in a row
@@ -7,9 +7,11 @@
 //! edit   = "EDIT" · length: u32 · serial: u64 · crc32c over number, length, serial and body: u32 · body (edit.rs)
 //! CURRENT = "MANIFEST-NNNNNN" · space · crc32c of the name in hex · line feed
 //! ```
-//! Edits are written twice, so that a flipped bit leaves a copy. An edit is synced before anything rests on it, so one that can't be read in either
-//! copy is damage if a later one follows it. If nothing whole follows, it is the torn end of a crash: nothing rests on it. Only the first one is
-//! never torn: it was durable before `CURRENT` named the file. Earlier programs wrote one copy of the first edit, or of all; theirs are read too.
+//! Edits are written twice, so that one copy survives a flipped bit. An edit is synced before anything
+//! depends on it. An edit with two unreadable copies is therefore damage if a later edit follows, and
+//! otherwise a tail torn by a crash, on which nothing depends. The first edit is never torn, because it was
+//! durable before `CURRENT` named the file. Earlier releases wrote only one copy of the first edit, or of all
+//! edits; their manifests can still be read.
 #![warn(clippy::indexing_slicing)]
 
 use super::edit::{self, Change};
@@ -28,24 +30,24 @@ const EDIT_MAGIC: [u8; 4] = *b"EDIT";
 pub(super) const EDIT_HEAD_BYTES: usize = 20;
 pub(super) const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "MANIFEST-";
-/// Space that is reserved behind the last edit, so that a full device takes the next ones: those
-/// that remove files, above all.
+/// The space that is preallocated after the last edit, so that further edits succeed on a full disk,
+/// especially those that remove files.
 const ROOM_BYTES: u64 = 64 << 10;
-/// Largest manifest that is read: far beyond any that was written.
+/// The maximum size of a manifest that is read, far above any realistic size.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 4 << 30;
 
-/// An open manifest, at its end.
+/// A manifest that is open for appending.
 pub(crate) struct Manifest {
     file: Arc<dyn File>,
     path: PathBuf,
     number: u64,
     end: u64,
-    /// Up to here edits need no space.
+    /// The end of the preallocated space.
     reserved: u64,
     serial: u64,
 }
 
-/// What was read from the manifest that `CURRENT` names.
+/// The contents of the manifest that `CURRENT` names.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
     pub(crate) number: u64,
@@ -56,7 +58,7 @@ pub(super) fn manifest_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{number:06}"))
 }
 
-/// The number in a manifest's name.
+/// Parses the number from a manifest's file name.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
@@ -66,7 +68,7 @@ impl Manifest {
     pub(crate) fn create(fs: &dyn Fs, dir: &Path, number: u64, state: &[Change]) -> Result<Manifest> {
         let path = manifest_path(dir, number);
         if fs.exists(&path).map_err(|e| Error::io("look for", &path, e))? {
-            // Of an attempt that CURRENT was never pointed at.
+            // The file is left over from an attempt that never updated `CURRENT`.
             fs.remove(&path).map_err(|e| Error::io("remove", &path, e))?;
         }
         let file = fs.create(&path).map_err(|e| Error::io("create", &path, e))?;
@@ -80,10 +82,10 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The next edit as it will be in the file, with the space for it.
+    /// Encodes the next edit and allocates the space for it.
     ///
     /// # Errors
-    /// Nothing was written, and the next edit may come all the same.
+    /// On error nothing was written, and further edits are still allowed.
     pub(crate) fn prepare(&mut self, changes: &[Change]) -> Result<Vec<u8>> {
         let mut frame = framed(self.number, self.serial, changes)?;
         frame.extend_from_within(..);
@@ -96,7 +98,8 @@ impl Manifest {
         Ok(frame)
     }
 
-    /// Adds a prepared edit and makes it durable. After an error it is unknown whether it counts: nothing more may be appended.
+    /// Appends a prepared edit and makes it durable. After an error it is unknown whether the edit is on
+    /// disk, so nothing more may be appended.
     pub(crate) fn append(&mut self, edit: &[u8]) -> Result<()> {
         self.file.write_at(edit, self.end).map_err(|e| Error::io("write", &self.path, e))?;
         if !is_mutated(Mutation::EditNotSynced) {
@@ -107,7 +110,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// Its size, to decide when a fresh one pays.
+    /// Returns the size of the manifest, which determines when it is rewritten.
     pub(crate) fn bytes(&self) -> u64 {
         self.end
     }
@@ -116,7 +119,8 @@ impl Manifest {
         self.number
     }
 
-    /// Nothing rests on the others any more, so that one which can't be removed now is no failure: the next manifest rids us of it.
+    /// Removes all other manifests. Nothing depends on them any more, so a failure is only logged; the next
+    /// new manifest retries.
     fn remove_others(&self, fs: &dyn Fs, dir: &Path) {
         let remove = |name: &str| fs.remove(&dir.join(name));
         let others = fs.list(dir).map(|mut entries| {
@@ -139,7 +143,7 @@ fn head(number: u64) -> Vec<u8> {
     head
 }
 
-/// An edit as it is in the file, once.
+/// Encodes one copy of an edit with its header.
 fn framed(number: u64, serial: u64, changes: &[Change]) -> Result<Vec<u8>> {
     let mut body = Vec::new();
     edit::encode(changes, &mut body);
@@ -154,7 +158,7 @@ fn framed(number: u64, serial: u64, changes: &[Change]) -> Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// A manifest of one edit, to be kept elsewhere: its number is 0.
+/// Encodes a manifest with one edit and the number 0, to be stored as a backup.
 pub(crate) fn copy_of(state: &[Change]) -> Result<Vec<u8>> {
     Ok([head(0), framed(0, 1, state)?].concat())
 }
@@ -166,7 +170,7 @@ fn checksum(number: u64, serial: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, body)
 }
 
-/// Writes a small file so that it is there whole or not at all, durably.
+/// Writes a small file atomically and durably.
 pub(crate) fn write_whole(fs: &dyn Fs, dir: &Path, name: &str, content: &[u8]) -> Result<()> {
     let (temporary, path) = (dir.join(format!("{name}.tmp")), dir.join(name));
     if fs.exists(&temporary).map_err(|e| Error::io("look for", &temporary, e))? {
@@ -204,7 +208,7 @@ fn point_current(fs: &dyn Fs, dir: &Path, number: u64) -> Result<()> {
     write_whole(fs, dir, CURRENT, current_line(&format!("{PREFIX}{number:06}")).as_bytes())
 }
 
-/// The whole state, as the manifest that `CURRENT` names has it; `None` if there is no `CURRENT`.
+/// Reads the manifest that `CURRENT` names. Returns `None` if there is no `CURRENT`.
 pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Stored>> {
     let current = dir.join(CURRENT);
     if !fs.exists(&current).map_err(|e| Error::io("look for", &current, e))? {
@@ -218,7 +222,8 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Stored>> {
     })?;
     let path = manifest_path(dir, number);
     let bytes = read_whole(fs, &path, MANIFEST_BYTES_MAX)?;
-    // What a device misreads once must not pass for a torn end: files that the lost edits name would be removed.
+    // Read twice, so that a transient misread is not taken for a torn tail. That would remove the files that
+    // the lost edits refer to.
     if read_whole(fs, &path, MANIFEST_BYTES_MAX)? != bytes {
         return Err(Error::damaged(&path, 0, "the same bytes when read again", "others"));
     }
@@ -230,7 +235,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     check_head(path, number, bytes)?;
     let mut changes = Vec::new();
     let (mut at, mut serial) = (HEAD_BYTES, 1);
-    // Behind the last edit is reserved space.
+    // The last edit is followed by preallocated zeros.
     while !is_zero(bytes.get(at..).unwrap_or_default()) {
         let Some((frame_at, body)) = next_edit(path, number, bytes, at, serial)? else {
             tracing::warn!(path = %path.display(), offset = at, "the manifest's last edit was torn by a crash; nothing rests on it");
@@ -253,7 +258,8 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     Ok(changes)
 }
 
-/// The edit of this serial: at the offset where it should be, or else the first whole one behind it, if that is its copy. `None` at a torn end.
+/// Returns the edit with this serial from its expected offset or, if that is damaged, from its copy, which
+/// must be the next intact edit. Returns `None` at a torn tail.
 fn next_edit<'b>(
     path: &Path,
     number: u64,
@@ -272,7 +278,8 @@ fn next_edit<'b>(
         tracing::warn!(path = %path.display(), offset = at, "an edit of the manifest is damaged; its copy is whole and is used");
         return Ok(follower);
     }
-    // The first edit is the whole state and was durable before CURRENT named this file: it is never a torn end.
+    // The first edit is the whole state and was durable before `CURRENT` named this file, so it is never a
+    // torn tail.
     if follower.is_some() || serial == 1 {
         let found =
             follower.map_or("none".to_owned(), |(later, _)| format!("none, but a whole one at {later}"));
@@ -303,14 +310,14 @@ fn check_head(path: &Path, number: u64, bytes: &[u8]) -> Result<()> {
     }
 }
 
-/// The body of the whole edit at an offset, with the given serial.
+/// Returns the body of the edit at an offset, if it is intact and has the given serial.
 fn edit_at(bytes: &[u8], at: usize, number: u64, serial: Option<u64>) -> Option<&[u8]> {
     any_edit_at(bytes, at, number)
         .filter(|(found, _)| serial.is_none_or(|serial| serial == *found))
         .map(|(_, body)| body)
 }
 
-/// The serial and body of the whole edit at an offset.
+/// Returns the serial and body of the edit at an offset, if it is intact.
 pub(super) fn any_edit_at(bytes: &[u8], at: usize, number: u64) -> Option<(u64, &[u8])> {
     let mut reader = Reader::at(bytes, at);
     if reader.slice(4)? != EDIT_MAGIC {
@@ -356,8 +363,8 @@ mod tests {
         assert!(!manifest_path(dir.path(), 3).exists());
     }
 
-    /// A flipped bit in the last edit passed for the torn end of a crash, and the tree that was
-    /// created last was gone. Therefore edits are written twice.
+    /// Regression test: a flipped bit in the last edit was taken for a torn tail, which lost the most
+    /// recently created tree. This is why edits are written twice.
     #[test]
     fn a_torn_end_is_dropped_and_everything_else_is_damage() {
         let dir = tempfile::tempdir().unwrap();
@@ -373,7 +380,7 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x10;
             match parse(&path, 3, &bytes) {
-                // Given up before: the first edit had no copy, and one in the middle did not make do with its own.
+                // A flip in any edit, including the first, must be recovered from its copy.
                 Ok(changes) => assert!(at >= HEAD_BYTES && changes.len() == 4, "flipped at {at}"),
                 Err(_) => assert!(at < HEAD_BYTES, "flipped at {at}"),
             }

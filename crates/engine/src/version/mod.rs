@@ -1,4 +1,5 @@
-//! Which files a store consists of: edits, the manifest that keeps them, levels of tables.
+//! Tracks the set of files that a store consists of: edits, the manifest that logs them, and the levels of
+//! tables.
 
 mod edit;
 mod legacy_order;

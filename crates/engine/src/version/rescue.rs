@@ -1,6 +1,6 @@
-//! The file set as far as damaged manifests still have it: for checks and salvage. The manifest's
-//! own reader gives up at damage, because a store that opens removes what no edit names; nothing is
-//! removed by what is read here.
+//! Recovers as much of the file set as possible from damaged manifests, for checks and salvage. The normal
+//! reader fails on damage, because opening a store removes unreferenced files. No file is removed based on
+//! what this module reads.
 #![warn(clippy::indexing_slicing)]
 
 use super::edit::{self, Change};
@@ -16,8 +16,8 @@ use crate::fs::Fs;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The fullest state that a manifest in `dir` gives, whether `CURRENT` names it or not, or else that of the last clean shutdown; `None` if none of them knows a
-/// tree.
+/// Returns the most complete state in any manifest in `dir`, whether or not `CURRENT` names it, or else the
+/// state at the last clean shutdown. Returns `None` if none of them has a tree.
 pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
     let entries = fs.list(dir).map_err(|e| Error::io("list", dir, e))?;
     let states = entries.iter().filter_map(|entry| number_of(&entry.name)).filter_map(|number| {
@@ -31,12 +31,12 @@ pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
     Ok(fullest.or_else(at_shutdown))
 }
 
-/// What an error says of a missing `CURRENT`.
+/// Returns the error for a missing `CURRENT`.
 pub(crate) fn current_is_missing(dir: &Path) -> Error {
     Error::damaged(&dir.join(CURRENT), 0, "the name of the store's manifest", "no file")
 }
 
-/// What the whole edits amount to, and of a damaged first one its whole changes.
+/// Returns the state that results from the intact edits, and from the intact changes of a damaged first edit.
 fn rescued(bytes: &[u8], number: u64) -> StoreState {
     let mut edits = BTreeMap::new();
     let mut at = HEAD_BYTES;
@@ -51,7 +51,7 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
     }
     let mut state = StoreState::default();
     if !edits.contains_key(&1) {
-        // Up to the first whole edit, or to the end.
+        // The first edit extends to the next intact edit, or to the end of the file.
         let begin = HEAD_BYTES + EDIT_HEAD_BYTES;
         let end = (begin..bytes.len()).find(|&at| any_edit_at(bytes, at, number).is_some());
         let body = bytes.get(begin..end.unwrap_or(bytes.len())).unwrap_or_default();
@@ -66,7 +66,8 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
     state
 }
 
-/// The changes of a damaged first edit. It is the whole state, so that it only adds: what seems to take something away is a misreading.
+/// Extracts the changes from a damaged first edit. That edit describes the whole state and only adds things,
+/// so a change that removes something must be a misparse.
 fn whole_changes(body: &[u8]) -> Vec<Change> {
     let adds = |change: &Change| {
         matches!(
@@ -94,7 +95,8 @@ fn whole_changes(body: &[u8]) -> Vec<Change> {
     changes
 }
 
-/// Applies a change. One of a tree whose creation is lost makes a tree under a name that shows it.
+/// Applies a change. If it adds a file to a tree whose creation is lost, the tree is created under
+/// `lost+found/`.
 fn take(state: &mut StoreState, change: Change) {
     if let Some(tree) = change.needs_tree()
         && !state.trees.contains_key(&tree)
@@ -103,7 +105,7 @@ fn take(state: &mut StoreState, change: Change) {
         let name = format!("lost+found/{tree}");
         let _ = state.apply(Change::TreeCreated { tree, name, newest_only: false });
     }
-    // What does not fit can't be judged any more: the tables themselves show whether they are
-    // complete.
+    // Ignore changes that do not apply, because their context is lost. The tables themselves show whether
+    // they are complete.
     let _ = state.apply(change);
 }

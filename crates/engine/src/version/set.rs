@@ -1,4 +1,5 @@
-//! The file set's one writer: an edit is durable in the manifest before anyone sees what it changes.
+//! The only writer of the file set. It makes each edit durable in the manifest before readers see its
+//! changes.
 
 use super::edit::Change;
 use super::manifest::Manifest;
@@ -14,7 +15,8 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// File ids are made durable this many at a time, before one of them is used: so an orphan always has an id below the stored one.
+/// The number of file ids that are durably reserved at a time, before any of them is used. An orphan
+/// therefore always has an id below the stored one.
 const FILE_IDS_AHEAD: u64 = 64;
 /// A manifest is rewritten when it is larger than this and several times the state.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
@@ -30,7 +32,7 @@ pub(crate) struct VersionSet {
 
 struct Inner {
     manifest: Manifest,
-    /// The manifest's size when it was begun.
+    /// The initial size of the manifest.
     begun_bytes: u64,
     state: StoreState,
 }
@@ -57,7 +59,7 @@ impl VersionSet {
         })
     }
 
-    /// An id for a new file.
+    /// Allocates an id for a new file.
     pub(crate) fn new_file_id(&self) -> Result<u64> {
         let id = self.next_file.fetch_add(1, Relaxed);
         let mut inner = self.inner.lock();
@@ -68,16 +70,18 @@ impl VersionSet {
         Ok(id)
     }
 
-    /// An id for a new tree. It counts as given only with the edit that creates it.
+    /// Returns the id for the next tree. It is allocated only by the edit that creates the tree.
     pub(crate) fn next_tree(&self) -> TreeId {
         self.inner.lock().state.next_tree
     }
 
-    /// Makes an edit durable, made of the state as it then is, then lets `install` show it to readers. Edits happen one after the other.
+    /// Builds an edit from the current state, makes it durable, and calls `install` to publish it. Edits are
+    /// serialized.
     ///
     /// # Errors
-    /// `Poisoned` after an earlier failure; `Invalid` for a tree that was dropped; `Io` of this one. If [`VersionSet::has_failed`] then, it is
-    /// unknown whether the edit counts, and the store must be poisoned.
+    /// `Poisoned` after an earlier failure; `Invalid` for a dropped tree; `Io` from writing this edit. If
+    /// [`VersionSet::has_failed`] is then true, it is unknown whether the edit is durable, and the store must
+    /// be poisoned.
     pub(crate) fn apply_with<T>(
         &self,
         changes: impl FnOnce(&StoreState) -> Vec<Change>,
@@ -89,12 +93,12 @@ impl VersionSet {
         Ok(install())
     }
 
-    /// Looks at the state.
+    /// Calls `look` with the current state, under the lock.
     pub(crate) fn read<T>(&self, look: impl FnOnce(&StoreState) -> T) -> T {
         look(&self.inner.lock().state)
     }
 
-    /// Whether an edit failed: then it is unknown what the manifest holds.
+    /// Returns whether an edit has failed, which leaves the contents of the manifest unknown.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed.load(Acquire)
     }
@@ -109,9 +113,10 @@ impl VersionSet {
         {
             return Err(Error::Invalid(format!("tree {gone} was dropped")));
         }
-        // A full device refuses here, where nothing has happened yet.
+        // A full disk causes an error here, before anything has changed.
         let edit = inner.manifest.prepare(changes)?;
-        // In place, before it is durable: if that fails, the state is not used again.
+        // The state can be updated in place before the edit is durable, because it is not used again after a
+        // failure.
         let applied = changes.iter().cloned().try_for_each(|change| inner.state.apply(change));
         let applied = applied.map_err(|what| Error::Invalid(format!("an edit that can't be: {what}")));
         let written =
@@ -128,7 +133,7 @@ impl VersionSet {
         }
         let needed = inner.begun_bytes.saturating_mul(REWRITE_FACTOR).max(REWRITE_BYTES_MIN);
         if self.fs.free_bytes(&self.dir).is_ok_and(|free| free < needed) {
-            // A long one does no harm; one that finds no space in the middle would.
+            // A long manifest is harmless, but running out of space during the rewrite is not.
             return Ok(());
         }
         inner.manifest =

@@ -1,4 +1,5 @@
-//! The state of the file set as plain data: what all edits together amount to. Recovery builds it, a fresh manifest begins with it.
+//! The state of the file set as plain data, which is the result of applying all edits. Recovery builds it,
+//! and a new manifest begins with it.
 
 use super::edit::{BlobFile, Change, FloorKind, Foreign};
 use crate::sst::TableMeta;
@@ -9,24 +10,24 @@ use std::collections::BTreeMap;
 /// The number of levels, including level 0.
 pub(crate) const LEVELS: usize = 7;
 
-/// Everything that the manifest says.
+/// The state that the manifest describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StoreState {
     pub(crate) trees: BTreeMap<TreeId, TreeRecord>,
-    /// What the log must still hold begins here.
+    /// The first sequence that the log must keep.
     pub(crate) needed_from: Sequence,
-    /// Where an empty log begins; until the first flush says more.
+    /// The first sequence of an empty log. Reset by the first flush.
     pub(crate) log_begins: Option<Sequence>,
     pub(crate) next_file: u64,
     pub(crate) next_tree: TreeId,
 }
 
-/// What the manifest says of a tree.
+/// The manifest's record of a tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TreeRecord {
     pub(crate) name: String,
     pub(crate) newest_only: bool,
-    /// Everything up to here is in tables.
+    /// The sequence up to which all writes are in tables.
     pub(crate) flushed: Sequence,
     pub(crate) floors: [u64; FloorKind::ALL.len()],
     /// The tables of each level. Level 0 is ordered from oldest to newest.
@@ -35,7 +36,7 @@ pub(crate) struct TreeRecord {
 }
 
 impl StoreState {
-    /// Carries out a change; what is wrong with it otherwise.
+    /// Applies a change. An error describes why the change is invalid.
     pub(crate) fn apply(&mut self, change: Change) -> Result<(), String> {
         match change {
             Change::TreeCreated { tree, name, newest_only } => {
@@ -91,7 +92,7 @@ impl StoreState {
         Ok(())
     }
 
-    /// The tables of all trees.
+    /// Iterates over the tables of all trees.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &TableMeta> {
         self.trees.values().flat_map(|tree| tree.levels.iter().flatten()).map(|(meta, _)| meta)
     }
@@ -100,8 +101,8 @@ impl StoreState {
         self.trees.get_mut(&tree).ok_or_else(|| format!("a change of tree {tree}, which does not exist"))
     }
 
-    /// The changes that must follow a compaction within level 0. The manifest appends its outputs to the
-    /// level, so the tables that are newer than its inputs are moved to the end again.
+    /// Returns the changes that must follow a compaction within level 0. The manifest appends its outputs to
+    /// the level, so the tables that are newer than its inputs are moved to the end again.
     pub(crate) fn moves_after(&self, tree: TreeId, inputs: &[u64]) -> Vec<Change> {
         let level_0 = self.trees.get(&tree).map_or(&[][..], |record| &record.levels[0]);
         let from_inputs = level_0.iter().map(|(meta, _)| meta.id).skip_while(|id| !inputs.contains(id));
@@ -109,7 +110,8 @@ impl StoreState {
         newer.map(|table| Change::TableMoved { tree, table, level: 0 }).collect()
     }
 
-    /// The same files without a log: everything up to `sequence` is in them.
+    /// Returns the state of a store with the same files and no log. The files must contain all writes up to
+    /// `sequence`.
     pub(crate) fn without_log(mut self, sequence: Sequence) -> StoreState {
         self.trees.values_mut().for_each(|record| record.flushed = sequence);
         self.needed_from = sequence + 1;
@@ -117,7 +119,7 @@ impl StoreState {
         self
     }
 
-    /// The changes that make this state from nothing.
+    /// Returns the changes that build this state from an empty one.
     pub(crate) fn to_changes(&self) -> Vec<Change> {
         let mut changes = vec![
             Change::NextIds { file: self.next_file, tree: self.next_tree },
@@ -148,7 +150,7 @@ impl StoreState {
 }
 
 impl TreeRecord {
-    /// The floors that are not at the bottom.
+    /// Iterates over the floors that are above 0.
     pub(crate) fn risen_floors(&self) -> impl Iterator<Item = (FloorKind, u64)> {
         FloorKind::ALL.into_iter().map(|floor| (floor, self.floor(floor))).filter(|(_, value)| *value > 0)
     }
@@ -157,8 +159,8 @@ impl TreeRecord {
         self.floors[floor as usize - 1]
     }
 
-    /// The floor that the next life begins with. That of expiry comes from a clock, which may have been wrong: earlier releases kept it, and it is
-    /// not believed.
+    /// Returns the value of a floor after a restart. Earlier releases stored the expiry floor, but it is
+    /// ignored, because it comes from a clock that may have been wrong.
     pub(crate) fn lasting_floor(&self, floor: FloorKind) -> u64 {
         if floor == FloorKind::Expiry { 0 } else { self.floor(floor) }
     }

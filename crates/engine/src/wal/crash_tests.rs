@@ -1,4 +1,5 @@
-//! The log through many lives on a device that loses power, by seed: `SEED=n` replays one, `SEEDS=n` runs more.
+//! Seeded tests that repeatedly crash and reopen the log on a simulated device. `SEED=n` replays one seed,
+//! and `SEEDS=n` runs more.
 
 use super::*;
 use crate::error::{Error, Result};
@@ -24,20 +25,20 @@ struct Given {
     record: Vec<u8>,
 }
 
-/// What the log was given and what it promised.
+/// The records that were pushed, and the durability that the log promised.
 #[derive(Default)]
 struct World {
     given: Vec<Given>,
-    /// Promised to survive a kill, power loss.
+    /// The sequences that are promised to survive a kill and a power failure, respectively.
     written: Sequence,
     synced: Sequence,
-    /// Everything below is in tables, durably.
+    /// All records below this sequence are durably in tables.
     needed_from: Sequence,
     serial: u64,
 }
 
 impl World {
-    /// Opens the log and checks what it replays: all that was promised, in order, and nothing else.
+    /// Opens the log and checks that it replays all promised records, in order, and no foreign ones.
     fn open(&mut self, fs: &SimFs, retention: WalRetention, promised: Sequence) -> Result<Arc<Log>> {
         let settings = LogSettings {
             segment_bytes: 16 * 1024,
@@ -65,7 +66,7 @@ impl World {
         let expected = self.given.iter().filter(|given| given.first >= from);
         let found = replayed.iter().map(|(first, bytes)| (*first, bytes.as_slice()));
         assert!(expected.map(|given| (given.first, given.record.as_slice())).eq(found), "other records");
-        // What was recovered is made durable before the log is used.
+        // Recovered records are made durable before the log is used.
         (self.written, self.synced) = (last, last);
         Ok(log)
     }
@@ -169,7 +170,8 @@ fn run(seed: u64) {
     log.commit(last, Durability::Synced).wait().expect("and keeps them");
 }
 
-/// The log's own bugs, which the store's crash test finds more rarely: its segments are larger.
+/// Checks that injected bugs of the log are caught. The store's crash test finds them less often, because its
+/// segments are larger.
 #[cfg(feature = "mutations")]
 #[test]
 fn mutations_are_caught() {

@@ -1,4 +1,4 @@
-//! How large the next segment is, and which groups go there.
+//! Tests of the size of the next segment, and of the assignment of groups to segments.
 
 use super::core::{Core, Limits};
 use crate::error::{Error, Result};
@@ -18,7 +18,7 @@ fn full() -> Error {
     Error::DiskFull { path: "log".into(), available_bytes: 0, needed_bytes: 1 }
 }
 
-/// Writes the forming group; answers whether it begins a segment.
+/// Writes the forming group and returns whether it begins a segment.
 fn write(core: &mut Core) -> bool {
     let work = core.begin().expect("something to write");
     let switch = work.switch;
@@ -26,7 +26,8 @@ fn write(core: &mut Core) -> bool {
     switch
 }
 
-// On a device that had been nearly full the small segment was set aside for a larger one while a group relied on it, which then had no place.
+// Regression test: after the disk had been nearly full, the small segment was replaced by a larger one while
+// a group had space reserved in it, which left the group without a segment.
 #[test]
 fn a_group_keeps_the_segment_that_it_was_promised() {
     let mut core = core();

@@ -1,4 +1,4 @@
-//! The log as its users see it, over the real file system.
+//! Tests of the log's interface on the real file system.
 
 use super::format::{GROUP_HEADER_BYTES, HEADER_BYTES};
 use super::segments::segment_path;
@@ -189,13 +189,13 @@ fn a_torn_log_end_is_cut_off_and_everything_behind_it_stays_void() {
 
     let (log, recovered, records) = open(dir.path());
     assert_eq!(records, [(1, b"first".to_vec())]);
-    // Both of the groups behind the first count, and what aligns them.
+    // The tail includes both groups after the first, and their alignment padding.
     let bytes = 2 * GROUP_HEADER_BYTES as u64 + 16 + 13;
     let path = segment_path(dir.path(), 1);
     assert_eq!(recovered.torn, Some(Torn { path, offset: second, bytes, operations: 2 }));
     put(&log, b"other", 1, Durability::Synced);
     drop(log);
-    // The byte comes back: what was void once stays void, because the new segment names the end.
+    // Restore the byte. The discarded tail must stay discarded, because the new segment records the end.
     flip(&segment_path(dir.path(), 1), second + 26);
     let (_, _, records) = open(dir.path());
     assert_eq!(records, [(1, b"first".to_vec()), (2, b"other".to_vec())]);
@@ -219,7 +219,7 @@ fn any_flipped_byte_of_a_synced_log_is_damage_or_harmless() {
     assert_eq!(all.len(), expected.len() + 1);
 
     let mut found = 0;
-    // The first two lives' segments.
+    // The segments of the first two runs.
     for id in [1, 2] {
         let path = segment_path(dir.path(), id);
         for offset in (0..60).step_by(3).chain((4090..4300).step_by(2)) {
@@ -251,7 +251,7 @@ fn a_missing_segment_is_damage() {
     std::fs::remove_file(&middle).unwrap();
     let error = try_open(dir.path(), &settings()).err().expect("a segment is missing");
     assert!(matches!(&error, Error::Damaged { path, .. } if *path == middle), "{error}");
-    // A segment under another's name is damage too.
+    // A segment with the wrong file name is damage too.
     std::fs::write(&middle, std::fs::read(segment_path(dir.path(), 1)).unwrap()).unwrap();
     let error = try_open(dir.path(), &settings()).err().expect("a segment is another");
     assert!(matches!(&error, Error::Damaged { path, .. } if *path == middle), "{error}");
@@ -271,8 +271,8 @@ fn the_log_must_reach_as_far_as_the_tables() {
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
 }
 
-/// A flipped bit in the last group passed for a torn end and cut off batches. Where a table already
-/// had one tree's part of such a batch, half of the batch was visible.
+/// Regression test: a flipped bit in the last group was taken for a torn tail, which dropped batches. If a
+/// table already held one tree's part of such a batch, half of the batch was visible.
 #[test]
 fn a_torn_log_end_below_the_entries_of_tables_is_damage() {
     let dir = tempfile::tempdir().unwrap();
@@ -282,7 +282,7 @@ fn a_torn_log_end_below_the_entries_of_tables_is_damage() {
     drop(log);
     let second = (HEADER_BYTES + GROUP_HEADER_BYTES + 16) as u64;
     flip(&segment_path(dir.path(), 1), second + 26);
-    // Nothing vouches for the second group, but one of its trees was flushed.
+    // No later group proves that the second is durable, but one of its trees was flushed.
     let error = try_open(dir.path(), &LogSettings { reaches: 3, ..settings() }).err().unwrap();
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
     assert!(try_open(dir.path(), &LogSettings { reaches: 1, ..settings() }).is_ok());
@@ -339,8 +339,8 @@ fn poison_reaches_every_caller_and_is_final() {
     assert!(log.close().is_err());
 }
 
-/// A store that was reopened and flushed before its first write freed every segment, and with them
-/// the next sequence.
+/// Regression test: a store that was reopened and flushed before its first write freed every segment, and so
+/// lost the next sequence.
 #[test]
 fn a_log_whose_content_is_all_in_tables_still_knows_its_next_sequence() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
-//! Group commit under any interleaving: no waiting caller is lost.
+//! Tests that group commit loses no wakeup under any interleaving.
 //!
-//! Everything that threads share is behind the core's one lock, so the order of its calls is all
-//! there is to explore. Here seeded dice choose it: which thread pushes, looks, leads, yields, is
-//! dropped, and when a leader's write ends.
+//! All shared state is protected by the core's single lock, so only the order of its calls needs to be
+//! explored. A seeded generator chooses which thread pushes, polls, leads, yields or is dropped, and when a
+//! leader's write ends.
 
 use super::core::{Core, Limits, Look, Work};
 use super::waiters::Ticket;
@@ -30,7 +30,7 @@ struct Actor {
     woken: Arc<Flag>,
     waits_for: Option<(Sequence, Durability)>,
     ticket: Option<Ticket>,
-    /// Gives the others a turn before it leads, as a task does.
+    /// Whether the caller yields before it leads, as an async task does.
     gives_way: bool,
     gave_way: bool,
     left: u32,
@@ -68,8 +68,7 @@ impl World {
         }
     }
 
-    /// One of the woken callers acts, or the leader's write ends. False when nothing can happen any
-    /// more.
+    /// Lets one woken caller act, or ends the leader's write. Returns `false` when nothing more can happen.
     fn step(&mut self, dice: &mut Dice) -> bool {
         self.steps += 1;
         let woken: Vec<usize> = (0..self.actors.len())
@@ -106,7 +105,7 @@ impl World {
             return;
         };
         if dice.one_in(12) {
-            // It loses interest, perhaps just after it was woken to lead.
+            // The caller drops its commit, perhaps just after it was woken to lead.
             actor.waits_for = None;
             actor.left -= 1;
             if let Some(ticket) = actor.ticket.take() {
@@ -143,7 +142,7 @@ impl World {
     }
 }
 
-/// The caller that waits for ever with this seed.
+/// Returns the number of callers that wait forever with this seed.
 fn forgotten(seed: u64) -> usize {
     let mut dice = Dice::new(seed);
     let mut world = World::new(&mut dice);
@@ -207,7 +206,7 @@ fn threads_share_groups_and_all_come_back() {
     }
 }
 
-/// Writes and waits; the last sequence that was acknowledged as synced.
+/// Writes and waits repeatedly. Returns the last sequence that was acknowledged as synced.
 fn write_until_refused(log: &Arc<Log>, dice: &mut Dice) -> Sequence {
     let mut safe = 0;
     for _ in 0..300 {

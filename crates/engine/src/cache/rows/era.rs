@@ -1,30 +1,32 @@
-//! What makes all rows of a tree void at once: a clear, files that come in, a tree that is dropped.
+//! Invalidates all hot rows of a tree at once, for a clear, an ingestion or a drop.
 
 use std::sync::atomic::{
     AtomicU64,
     Ordering::{AcqRel, Acquire, Release},
 };
 
-/// The low bits count changes in hand: clears happen under the writer's lock, files come in under the flush's, so there are few.
+/// The number of low bits that count changes in progress. There are few, because clears hold the writer lock
+/// and ingestions hold the flush lock.
 const IN_HAND_BITS: u32 = 8;
 
-/// The state of a tree as a whole. A row is valid in the era in which its answer was looked for, and in no other.
+/// The generation counter of a tree. A row is valid only in the era in which it was looked up.
 #[derive(Debug, Default)]
 pub(crate) struct Era(AtomicU64);
 
-/// A change of the whole tree that is in hand. Dropped once readers see the change.
+/// A guard for a change of the whole tree that is in progress. Drop it once readers see the change.
 #[must_use = "rows are kept again as soon as it is dropped"]
 pub(crate) struct Voiding<'a>(&'a Era);
 
 impl Era {
-    /// The number of the era; none while the tree changes: what is read then may be of either side.
+    /// Returns the current era, or `None` during a change, when a read may see either the old or the new
+    /// state.
     #[inline]
     pub(crate) fn now(&self) -> Option<u64> {
         let word = self.0.load(Acquire);
         (word & ((1 << IN_HAND_BITS) - 1) == 0).then_some(word >> IN_HAND_BITS)
     }
 
-    /// Makes all rows of the tree void. To be called before readers can see the change.
+    /// Invalidates all rows of the tree. Must be called before readers can see the change.
     pub(crate) fn void(&self) -> Voiding<'_> {
         self.0.fetch_add((1 << IN_HAND_BITS) + 1, AcqRel);
         Voiding(self)

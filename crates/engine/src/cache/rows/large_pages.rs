@@ -1,13 +1,14 @@
-//! Large pages for memory that is read all over: with small ones nearly every row waits for the processor's table of pages, too.
+//! Requests huge pages for randomly accessed memory. With normal pages, nearly every access to a row also
+//! causes a TLB miss.
 
 use std::sync::atomic::AtomicU64;
 
-/// The size of a large page, on nearly all machines.
+/// The size of a huge page on nearly all machines.
 pub(super) const LARGE_PAGE_BYTES: u64 = 2 << 20;
-/// In less memory than this too much of the last large page would go unused.
+/// The minimum size for huge pages. A smaller allocation would waste too large a share in its last page.
 const WORTH_BYTES_MIN: u64 = 4 * LARGE_PAGE_BYTES;
 
-/// Asks the system for large pages, where it has them. Answers whether it will give memory in such pieces.
+/// Advises the system to use huge pages for `words`. Returns whether the advice was accepted.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "advice on memory has no safe interface")]
 pub(super) fn ask_for(words: &[AtomicU64]) -> bool {
@@ -23,7 +24,7 @@ pub(super) fn ask_for(words: &[AtomicU64]) -> bool {
     unsafe { madvise(first.cast_mut().cast(), (to - from) as usize, Advice::LinuxHugepage) }.is_ok()
 }
 
-/// Other systems decide by themselves.
+/// Does nothing: other systems choose the page size themselves.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn ask_for(_: &[AtomicU64]) -> bool {
     false

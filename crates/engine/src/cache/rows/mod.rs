@@ -1,23 +1,29 @@
-//! Hot rows: whole answers for keys, in one piece of memory each. Reads of the newest state ask here first, before memtables and tables.
+//! The row cache. A *hot row* is the complete lookup result for a key, in contiguous memory. Reads of the
+//! newest state check it before memtables and tables.
 //!
-//! A hit touches one cache line of an index and the few of the row. Readers take no lock and write nothing that is shared: they copy, and then
-//! check that what they copied was not overwritten meanwhile. All words are atomics, so that this needs no `unsafe`.
+//! A hit touches one cache line of the index and the few lines of the row. Readers take no lock and write no
+//! shared memory: they copy the row, and then check that it was not overwritten in the meantime. All words
+//! are atomics, so this needs no `unsafe`.
 //!
-//! A read that finds nothing here looks into the sources and keeps what it found. These rules hold, so that no old answer is given after a reader
-//! saw the new one:
+//! On a miss, the reader searches the sources and caches the result. The following rules ensure that no stale
+//! result is returned after any reader has seen the new one:
 //!
-//! - **A write** makes its key's stamp odd and takes out the row before it enters a memtable. The stamp gets even when the whole batch is
-//!   published. Writes put no rows: that costs more than the next read that does it. So a late write or a retract can bring nothing wrong.
-//! - **A read** keeps its answer only if the stamp is even and the one that it saw before it loaded the sources.
-//! - **Changes of a whole tree** (clears, files that come in, a drop) begin a new [`Era`]. A row is valid in its own alone.
-//! - **Views** of anything but the newest state don't ask here. Nor does any read once the log is poisoned: what was published and not
-//!   acknowledged is not seen then.
-//! - **Sequence and expiry** are in the row: replies rest on the one, and the caller compares the other with its time.
+//! - **A write** makes its key's stamp odd and removes the row before it is inserted into a memtable. The
+//!   stamp becomes even when the whole batch is published. Writes do not insert rows, which would cost more
+//!   than leaving it to the next read. A late write or a retract therefore cannot cache a wrong result.
+//! - **A read** caches its result only if the stamp is even and unchanged since before it loaded the sources.
+//! - **Changes of a whole tree** (a clear, an ingestion or a drop) begin a new [`Era`]. A row is valid only
+//!   in its own era.
+//! - **Views** of anything but the newest state bypass the rows. So do all reads once the log is poisoned,
+//!   because published but unacknowledged writes are then invisible.
+//! - **Sequence and expiry** are stored in the row. Replies wait for the sequence to be durable, and the
+//!   caller compares the expiry with its own time.
 //!
-//! The memory is a number of parts. [`Rows::resize`] gives up whole parts when something else needs their memory, and makes new ones later.
+//! The memory is divided into parts. [`Rows::resize`] releases whole parts when their memory is needed
+//! elsewhere, and creates new ones later.
 //!
-//! The index is touched at random, so all of it soon becomes resident. Therefore the parts start small, and [`Rows::grow`]
-//! replaces them with larger ones as the store's data grows.
+//! The index is accessed at random, so all of it soon becomes resident. Therefore the parts start small, and
+//! [`Rows::grow`] replaces them with larger ones as the store's data grows.
 
 mod era;
 mod large_pages;
@@ -42,7 +48,7 @@ use std::sync::atomic::{
 };
 
 const PARTS: usize = 16;
-/// Parts that stay whatever else needs memory.
+/// The number of parts that are kept regardless of memory pressure.
 const PARTS_MIN: usize = PARTS / 4;
 
 /// The size of a part in a small store. Such a part gets no huge pages.
@@ -51,7 +57,7 @@ const PART_BYTES_FIRST: u64 = 512 << 10;
 /// holds the rows of keys that were written and read again.
 const ROOM_FACTOR: u64 = 2;
 
-/// Adds what belongs before a value of some length.
+/// A callback that appends the header for a value of the given length.
 pub(crate) type Begin<'a> = dyn Fn(&mut Vec<u8>, usize) + 'a;
 
 type Parts = [Option<Arc<Part>>; PARTS];
@@ -59,12 +65,12 @@ type Parts = [Option<Arc<Part>>; PARTS];
 /// The hot rows of a store.
 pub(crate) struct Rows {
     parts: ArcSwap<Parts>,
-    /// The size of each part now.
+    /// The current size of each part.
     part_bytes: AtomicU64,
     part_bytes_max: u64,
-    /// How often parts were replaced.
+    /// The number of times that parts were replaced.
     resized: AtomicU64,
-    /// Its blocks give way as rows fill their memory.
+    /// The block cache, which shrinks as rows fill their memory.
     cache: Arc<Cache>,
 }
 
@@ -81,7 +87,7 @@ fn part(parts: &Parts, hash: u64) -> Option<&Part> {
 }
 
 impl Rows {
-    /// Rows that take at most so many bytes with their index; none at all if they are too few.
+    /// Creates a row cache of at most `bytes_max`, including its index. Returns `None` if that is too small.
     pub(crate) fn new(bytes_max: u64, cache: &Arc<Cache>) -> Option<Rows> {
         let part_bytes_max = bytes_max / PARTS as u64;
         let part_bytes = part_bytes_max.min(PART_BYTES_FIRST);
@@ -95,27 +101,29 @@ impl Rows {
         })
     }
 
-    /// The newest answer for a key.
+    /// Looks up the newest result for a key.
     #[inline]
     pub(crate) fn get(&self, key: &RowKey<'_>) -> Known<Vec<u8>> {
         let parts = self.parts.load();
         let Some(part) = part(&parts, key.hash) else { return Known::Unknown(None) };
         let (known, again) = part.read(key, row::copy);
         if let (Known::Answer(Some((head, value))), Some(stamp)) = (&known, again) {
-            // What is asked for stays: its copy is at the other end of the log.
+            // The row is about to be overwritten. Copy it to the head of the log, so that rows in use stay
+            // cached.
             part.put(key, stamp, Some((*head, value)), &self.cache);
         }
         known
     }
 
-    /// As [`Rows::get`], but appends the value to `out`, behind what `begin` adds for its length.
+    /// Like [`Rows::get`], but appends the value to `out`, after the header that `begin` appends for its
+    /// length.
     #[inline]
     pub(crate) fn append(&self, key: &RowKey<'_>, out: &mut Vec<u8>, begin: &Begin<'_>) -> Known<()> {
         let parts = self.parts.load();
         let Some(part) = part(&parts, key.hash) else { return Known::Unknown(None) };
         let (start, mut value_at) = (out.len(), 0);
         let (known, again) = part.read(key, |words, length| {
-            // What was copied before this row was overwritten meanwhile.
+            // Discard any earlier copy, whose row was overwritten while it was being read.
             out.truncate(start);
             begin(out, length);
             value_at = out.len();
@@ -132,23 +140,26 @@ impl Rows {
         known
     }
 
-    /// As [`Rows::get`], without the value.
+    /// Like [`Rows::get`], but without the value.
     #[inline]
     pub(crate) fn get_head(&self, key: &RowKey<'_>) -> Known<()> {
         part(&self.parts.load(), key.hash).map_or(Known::Unknown(None), |part| part.read(key, |_, _| ()).0)
     }
 
-    /// Keeps what the sources said, under the stamp that was there before. Answers whether it is a row now.
+    /// Caches a result from the sources, under the stamp that was read before the lookup. Returns whether it
+    /// was cached.
     pub(crate) fn keep(&self, key: &RowKey<'_>, stamp: u64, answer: Answer<&[u8]>) -> bool {
         part(&self.parts.load(), key.hash).is_some_and(|part| part.put(key, stamp, answer, &self.cache))
     }
 
-    /// The stamp under which an answer for the key can be kept; none while it is written.
+    /// Returns the stamp under which a result for the key can be cached, or `None` while the key is being
+    /// written.
     pub(crate) fn stamp(&self, hash: u64) -> Option<u64> {
         part(&self.parts.load(), hash)?.stamp(hash)
     }
 
-    /// Takes out the rows of keys that are about to be written. The caller holds the writer's lock until they are published.
+    /// Removes the rows of keys that are about to be written. The caller must hold the writer lock until the
+    /// batch is published.
     pub(crate) fn write<'a>(&self, hashes: &'a [u64]) -> Writing<'a> {
         let parts = self.parts.load();
         let keys = || hashes.iter().filter_map(|&hash| Some((part(&parts, hash)?, hash)));
@@ -160,8 +171,8 @@ impl Rows {
         Writing { parts, hashes }
     }
 
-    /// Loads what lookups of these keys will need into the processor's caches: all lines of the index, then all rows. The waits for memory overlap
-    /// that the lookups would have one after the other.
+    /// Prefetches all index lines and then all rows for these keys, so that the cache misses of their lookups
+    /// overlap.
     pub(crate) fn load_early(&self, hashes: &[u64]) {
         let parts = self.parts.load();
         let keys = || hashes.iter().filter_map(|&hash| Some((part(&parts, hash)?, hash)));
@@ -169,7 +180,7 @@ impl Rows {
         keys().for_each(|(part, hash)| part.prefetch_row(hash));
     }
 
-    /// Begins to load what a write of these keys will need: no more than the index.
+    /// Prefetches the index lines for these keys, which is all that a write needs.
     pub(crate) fn prefetch_index(&self, hashes: &[u64]) {
         let parts = self.parts.load();
         for &hash in hashes {
@@ -177,7 +188,8 @@ impl Rows {
         }
     }
 
-    /// How many parts there may be when rows may take so many bytes; none if that changes too little to lose rows or make new parts for it.
+    /// Returns the number of parts that fit into `bytes`, or `None` if the change is too small to justify
+    /// dropping or creating parts.
     pub(crate) fn parts_for(&self, bytes: u64) -> Option<usize> {
         let wanted =
             usize::try_from(bytes / self.part_bytes.load(Relaxed)).unwrap_or(PARTS).clamp(PARTS_MIN, PARTS);
@@ -185,18 +197,20 @@ impl Rows {
         (wanted < count || wanted > count + 1 || (wanted == PARTS && count < PARTS)).then_some(wanted)
     }
 
-    /// Gives up parts or makes new ones. The caller holds the writer's lock: a batch has its marks in the parts that were there when it began.
+    /// Releases or creates parts. The caller must hold the writer lock, because a batch marks its keys only
+    /// in the parts that existed when it began.
     pub(crate) fn resize(&self, count: usize) {
         let kept = count.min(self.count());
         self.replace_parts(kept, count);
     }
 
-    /// Whether the parts are smaller than the memory setting allows.
+    /// Returns whether the parts are smaller than the memory setting allows.
     pub(crate) fn can_grow(&self) -> bool {
         self.part_bytes.load(Relaxed) < self.part_bytes_max
     }
 
-    /// The size that parts should grow to for data whose rows take `data_bytes`; `None` if they need not grow.
+    /// Returns the size that parts should grow to for data whose rows take `data_bytes`, or `None` if they
+    /// need not grow.
     pub(crate) fn part_bytes_for(&self, data_bytes: u64) -> Option<u64> {
         let (now, needed) = (self.part_bytes.load(Relaxed), data_bytes / PARTS as u64 * ROOM_FACTOR);
         (now < needed.min(self.part_bytes_max)).then(|| (2 * needed).min(self.part_bytes_max))
@@ -218,7 +232,7 @@ impl Rows {
             Some(part) if at < kept => Some(Arc::clone(part)),
             _ => Part::new(self.part_bytes.load(Relaxed), born).map(Arc::new),
         });
-        // First: a reader may hold the parts from before.
+        // Invalidate the old parts first, because a reader may still hold them.
         before.iter().skip(kept).flatten().for_each(|part| part.give_up());
         self.parts.store(Arc::new(next));
     }
@@ -227,19 +241,19 @@ impl Rows {
         self.parts.load().iter().flatten().count()
     }
 
-    /// What all rows together may take now, in bytes.
+    /// Returns the current total capacity for rows, in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.count() as u64 * Part::log_bytes(self.part_bytes.load(Relaxed))
     }
 
-    /// Bytes of memory that are in use.
+    /// Returns the memory in use, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.parts.load().iter().flatten().map(|part| part.resident_bytes()).sum()
     }
 }
 
 impl Writing<'_> {
-    /// Readers see the batch: from here on answers are kept again.
+    /// Allows the batch's keys to be cached again. Call this once readers see the batch.
     pub(crate) fn published(self) {
         for &hash in self.hashes {
             if let Some(part) = part(&self.parts, hash) {

@@ -1,10 +1,12 @@
-//! One part of the hot rows: an index of whole cache lines over a circular log of words.
+//! One part of the row cache: an index of cache-line-sized buckets over a circular log of words.
 //!
-//! A line holds the stamp of its keys' writes and a slot for each of up to seven rows. Rows are never changed. They are overwritten when the log
-//! comes round, and a reader finds out by comparing how far the log has come after it has copied the row.
+//! A line holds the write stamp of its keys and slots for up to seven rows. Rows are never modified. They are
+//! overwritten when the log wraps around, which a reader detects by checking the log position after it has
+//! copied the row.
 //!
-//! A reader that keeps an answer and a write of the key may meet: neither takes a lock that the other waits for. The reader shows its slot as
-//! pending and then looks at the stamp; the write moves the stamp and then looks at the slots. One of them sees the other, and the row goes.
+//! A reader that caches a result can race with a write of the key, because they share no lock. The reader
+//! marks its slot as pending and then checks the stamp; the write changes the stamp and then checks the
+//! slots. At least one of them sees the other and removes the row.
 
 use super::large_pages::{self, LARGE_PAGE_BYTES};
 use super::row::{Answer, ROW_WORDS_MAX, RowKey};
@@ -20,16 +22,18 @@ use std::sync::atomic::{
 };
 use zerocopy::FromZeros;
 
-/// Words of a cache line: a stamp, and the slots of the rows.
+/// The number of words in a cache line: one stamp, and the slots of the rows.
 const LINE: usize = 8;
-/// One byte in so many goes to the index: a line for some three rows of 170 bytes, so that few lines are ever full.
+/// The index gets the part's size divided by this number. That is one line per three rows of 170 bytes, so
+/// few lines are ever full.
 const INDEX_SHARE: u64 = 10;
-/// Fewer words than this are no log.
+/// The minimum size of the log, in words.
 const LOG_WORDS_MIN: u64 = 2 * ROW_WORDS_MAX as u64;
-/// Memory is taken from the blocks in steps, as the log grows for the first time; at least in those of its pages.
+/// The step in which memory is taken from the block cache while the log first fills. With huge pages, the
+/// step is one page.
 const GROWTH_BYTES: u64 = 64 << 10;
 
-/// A slot: hash bits (15) · pending (1) · place in the log, plus one (48).
+/// The layout of a slot: hash bits (15) · pending (1) · log position plus one (48).
 const HASH_SHIFT: u32 = 49;
 const PENDING: u64 = 1 << 48;
 const PLACE: u64 = PENDING - 1;
@@ -38,13 +42,13 @@ type Line = [AtomicU64; LINE];
 
 pub(super) struct Part {
     lines: Box<[AtomicU64]>,
-    /// Where the first whole cache line begins.
+    /// The index of the first word of `lines` that is aligned to a cache line.
     aligned: usize,
     lines_count: u64,
     log: Box<[AtomicU64]>,
-    /// How far the log has come, in words since the beginning. It says first what is overwritten next.
+    /// The log position, in words since the start. It is advanced before the words are overwritten.
     claimed: AtomicU64,
-    /// Held to put a row.
+    /// Held while a row is inserted.
     filling: Mutex<Filling>,
     resident_bytes: AtomicU64,
     growth_bytes: u64,
@@ -57,15 +61,15 @@ struct Filling {
     pinned: Vec<Pinned>,
 }
 
-/// What a part knows of a key.
+/// The result of a lookup in a part.
 pub(crate) enum Known<T> {
     Answer(Answer<T>),
-    /// Nothing: with the stamp under which an answer can be kept, unless the key is being written.
+    /// A miss, with the stamp under which a result can be cached, unless the key is being written.
     Unknown(Option<u64>),
 }
 
 fn zeroed(words: u64) -> Option<Box<[AtomicU64]>> {
-    // From the system such memory comes zeroed: it is resident once it is used.
+    // The system provides zeroed pages lazily, so the memory becomes resident only when it is used.
     Some(AtomicU64::new_vec_zeroed(usize::try_from(words).ok()?).ok()?.into_boxed_slice())
 }
 
@@ -74,7 +78,8 @@ fn is_of(slot: u64, hash: u64) -> bool {
 }
 
 impl Part {
-    /// A part of so many bytes; none if they are too few. `born` must exceed that of the part that it replaces.
+    /// Creates a part of this size, or returns `None` if it is too small. `born` must exceed that of the part
+    /// that it replaces.
     pub(super) fn new(bytes: u64, born: u64) -> Option<Part> {
         let lines_count = (bytes / INDEX_SHARE / (LINE as u64 * 8)).max(1);
         let log = (bytes / 8).saturating_sub(lines_count * LINE as u64);
@@ -82,7 +87,7 @@ impl Part {
             return None;
         }
         let lines = zeroed((lines_count + 1) * LINE as u64)?;
-        // What can't be aligned is only slower.
+        // If the lines cannot be aligned, they are only slower.
         let aligned = Some(lines.as_ptr().align_offset(LINE * 8)).filter(|&at| at <= LINE).unwrap_or(0);
         let log = zeroed(log)?;
         large_pages::ask_for(&lines);
@@ -111,20 +116,20 @@ impl Part {
         self.lines.get(self.aligned + index as usize * LINE..)?.first_chunk()
     }
 
-    /// The words from a place on.
+    /// Returns the words from a log position on.
     #[inline]
     fn words(&self, place: u64) -> &[AtomicU64] {
         self.log.get((place % self.log.len() as u64) as usize..).unwrap_or_default()
     }
 
-    /// Whether the log has not come round to a place yet.
+    /// Returns whether the log has not yet wrapped around to this position.
     #[inline]
     fn stands(&self, place: u64) -> bool {
         self.claimed.load(Relaxed) <= place + self.log.len() as u64
     }
 
-    /// What is known of a key. `take` copies the value. With it comes the stamp under which the answer can be kept anew, if its row will soon be
-    /// overwritten.
+    /// Looks up a key. `take` copies the value. If the row will soon be overwritten, also returns the stamp
+    /// under which it can be inserted again.
     #[inline]
     pub(super) fn read<T>(
         &self,
@@ -152,13 +157,13 @@ impl Part {
         (Known::Unknown(stamp), None)
     }
 
-    /// The stamp of a key's line; none while one of its keys is written.
+    /// Returns the stamp of a key's line, or `None` while one of the line's keys is being written.
     pub(super) fn stamp(&self, hash: u64) -> Option<u64> {
         Some(self.stamp_of(self.line(hash)?, Acquire)).filter(|stamp| stamp & 1 == 0)
     }
 
-    /// Keeps an answer that was looked for under a stamp, if no write has moved it. That a key has no value is kept only when it was asked for twice.
-    /// Answers whether it is a row now.
+    /// Caches a result that was looked up under `stamp`, unless a write has changed the stamp. The absence of
+    /// a value is cached only on the second lookup. Returns whether the result was cached.
     pub(super) fn put(
         &self,
         key: &RowKey<'_>,
@@ -178,7 +183,7 @@ impl Part {
             && !is_of(before, key.hash)
             && !is_mutated(Mutation::AbsentKeptAtOnce)
         {
-            // Scattered reads of keys that don't exist displace nothing.
+            // Use only a free slot, so that random reads of missing keys evict nothing.
             if self.is_free(before) {
                 slot.store(mark, Relaxed);
             }
@@ -192,7 +197,7 @@ impl Part {
             slot.store(0, Relaxed);
             return false;
         }
-        // Unless a write has emptied the slot meanwhile.
+        // This fails if a write has emptied the slot in the meantime.
         let shown = (mark | (place + 1)) & !PENDING;
         slot.compare_exchange(mark | (place + 1), shown, Release, Relaxed).is_ok()
     }
@@ -201,7 +206,8 @@ impl Part {
         slot & PLACE == 0 || !self.stands((slot & PLACE) - 1)
     }
 
-    /// The slot of the hash bits, else a free one, else that of the oldest row; with what is in it.
+    /// Returns the slot with these hash bits, or else a free one, or else that of the oldest row, together
+    /// with its content.
     fn slot_for<'l>(&self, line: &'l Line, hash: u64) -> Option<(&'l AtomicU64, u64)> {
         let slots = line[1..].iter().map(|slot| (slot, slot.load(Relaxed)));
         slots.min_by_key(|&(_, content)| match content {
@@ -211,14 +217,14 @@ impl Part {
         })
     }
 
-    /// Takes words of the log, in one piece.
+    /// Allocates `need` contiguous words in the log.
     fn claim(&self, need: u64, filling: &mut Filling, cache: &Arc<Cache>) -> Option<u64> {
         let size = self.log.len() as u64;
         let mut place = self.claimed.load(Relaxed);
         if place % size + need > size {
             place = place.next_multiple_of(size);
         }
-        // The part was given up, or has taken in two petabytes.
+        // This fails if the part was released, or after two petabytes of insertions.
         let end = place.checked_add(need).filter(|&end| end < PLACE)?;
         let grown = (end.min(size) + self.lines.len() as u64) * 8;
         let resident = self.resident_bytes.load(Relaxed);
@@ -232,13 +238,13 @@ impl Part {
         Some(place)
     }
 
-    /// Nothing of it is read or kept from here on.
+    /// Invalidates the part, so that no row is read from it or inserted into it.
     pub(super) fn give_up(&self) {
         let _filling = self.filling.lock();
         self.claimed.store(u64::MAX, Release);
     }
 
-    /// A key is about to be written: until [`Part::written`] nothing is kept of it.
+    /// Marks a key as being written. It is not cached until [`Part::written`] is called.
     #[inline]
     pub(super) fn writing(&self, hash: u64) {
         if let Some(line) = self.line(hash) {
@@ -246,7 +252,7 @@ impl Part {
         }
     }
 
-    /// Takes out the key's row. Another key's with the same bits goes as well.
+    /// Removes the key's row, and that of any other key with the same hash bits.
     #[inline]
     pub(super) fn take_out(&self, hash: u64) {
         for slot in self.line(hash).iter().flat_map(|line| &line[1..]) {
@@ -256,7 +262,8 @@ impl Part {
         }
     }
 
-    /// The write was published. A line of several keys of the batch gets even as often: no harm, as all of it is published.
+    /// Marks a write as published. If a batch has several keys in one line, the stamp becomes even after the
+    /// first, which is safe because the whole batch is published.
     #[inline]
     pub(super) fn written(&self, hash: u64) {
         if let Some(line) = self.line(hash) {
@@ -264,13 +271,13 @@ impl Part {
         }
     }
 
-    /// Begins to load the key's line of the index.
+    /// Prefetches the key's index line.
     #[inline]
     pub(super) fn prefetch_line(&self, hash: u64) {
         self.line(hash).into_iter().for_each(prefetch);
     }
 
-    /// Begins to load the cache lines of the key's row. It waits for the line of the index.
+    /// Reads the key's index line and prefetches its row.
     #[inline]
     pub(super) fn prefetch_row(&self, hash: u64) {
         for slot in self.line(hash).iter().flat_map(|line| &line[1..]) {
@@ -282,7 +289,7 @@ impl Part {
         }
     }
 
-    /// The bytes that rows may take in a part of this size.
+    /// Returns the capacity for rows in a part of this size, in bytes.
     pub(super) fn log_bytes(bytes: u64) -> u64 {
         bytes - bytes / INDEX_SHARE
     }

@@ -1,4 +1,4 @@
-//! A row as it lies in the log of its part.
+//! The layout of a row in the log of its part.
 //!
 //! ```text
 //! tree (32) · key length (16) · kind (8) · tag (8)
@@ -11,29 +11,29 @@ use crate::sst::Head;
 use crate::types::{Kind, TreeId};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Words before the key.
+/// The number of words before the key.
 const HEADER: usize = 5;
-/// Key and value of a row together: larger ones stay in their blocks.
+/// The maximum combined size of a row's key and value. Larger entries are cached only in blocks.
 const ROW_BYTES_MAX: usize = 1 << 10;
-/// Words of the longest row.
+/// The size of the largest row, in words.
 pub(super) const ROW_WORDS_MAX: usize = HEADER + ROW_BYTES_MAX / 8 + 2;
-/// Instead of a kind: the tree has nothing of the key.
+/// The kind that means that the tree has no entry for the key.
 const NOTHING: u8 = 0;
-/// Instead of an expiry.
+/// The expiry that means that the entry does not expire.
 const NEVER: u64 = u64::MAX;
 
-/// The key of a row, and what a valid row of it must say beside.
+/// The key of a row, with the tree and era that a valid row must match.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowKey<'k> {
     pub(crate) tree: TreeId,
-    /// Taken before the row or the tree's sources are looked at.
+    /// The tree's era, read before the row or the tree's sources.
     pub(crate) era: u64,
     /// The [`key_hash`](crate::checksum::key_hash) of the key.
     pub(crate) hash: u64,
     pub(crate) key: &'k [u8],
 }
 
-/// A key's newest entry with its value, or that there is none.
+/// A key's newest entry with its value, or `None` if it has none.
 pub(crate) type Answer<T> = Option<(Head, T)>;
 
 fn word(bytes: &[u8]) -> u64 {
@@ -50,7 +50,7 @@ impl RowKey<'_> {
         u64::from(self.tree) << 32 | (self.key.len() as u64 & 0xffff) << 16
     }
 
-    /// The words that a row takes; none if it is too long, or can't be expressed.
+    /// Returns the size of a row in words, or `None` if it is too large or cannot be represented.
     pub(super) fn words_of(&self, answer: Answer<&[u8]>) -> Option<usize> {
         let value = answer.map_or(0, |(_, value)| value.len());
         let is_short = self.key.len() + value <= ROW_BYTES_MAX;
@@ -58,7 +58,7 @@ impl RowKey<'_> {
         (is_short && is_expressed).then(|| HEADER + self.key.len().div_ceil(8) + value.div_ceil(8))
     }
 
-    /// Writes the row. Its place must not be shown to readers before that is done.
+    /// Writes the row. Its position must not be published to readers until this returns.
     pub(super) fn write(&self, row: &[AtomicU64], answer: Answer<&[u8]>) {
         let (value, kind, tag) =
             answer.map_or((&[][..], NOTHING, 0), |(head, value)| (value, head.kind as u8, head.tag));
@@ -75,8 +75,9 @@ impl RowKey<'_> {
         row.iter().zip(header.into_iter().chain(content)).for_each(|(to, from)| to.store(from, Relaxed));
     }
 
-    /// Reads the row that begins here if it is the key's and of its era. `take` gets the value's words and its length in bytes. What another
-    /// thread overwrites meanwhile reads as nonsense: the caller looks afterwards whether it has.
+    /// Reads the row at the start of `row` if it matches the key and era. `take` receives the value's words
+    /// and its length in bytes. If another thread overwrites the row concurrently, the result is garbage; the
+    /// caller must check for that afterwards.
     #[inline]
     pub(super) fn read<T>(
         &self,
@@ -117,7 +118,7 @@ pub(super) fn copy(words: &[AtomicU64], length: usize) -> Vec<u8> {
     value
 }
 
-/// Appends a value out of its words.
+/// Appends a value from its words to `out`.
 pub(super) fn append(out: &mut Vec<u8>, words: &[AtomicU64], length: usize) {
     let start = out.len();
     out.resize(start + length, 0);

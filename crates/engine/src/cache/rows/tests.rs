@@ -1,4 +1,4 @@
-//! The hot rows by themselves. What a store makes of them is tested from outside.
+//! Unit tests of the row cache. The integration tests cover its use by a store.
 
 use super::*;
 use crate::cache::CacheSettings;
@@ -38,7 +38,8 @@ fn keep(rows: &Rows, key: &[u8], value: &[u8]) {
     }
 }
 
-/// Whether a reader that was overtaken by a write brings nothing old back, at whatever point of the write it looked and at whatever it keeps.
+/// Returns whether a reader that is overtaken by a write cannot cache a stale value, at whichever point of
+/// the write it reads and inserts.
 fn a_slow_reader_brings_nothing_back() -> bool {
     let rows = rows(1 << 20);
     let hashes = [key_hash(b"k")];
@@ -52,7 +53,7 @@ fn a_slow_reader_brings_nothing_back() -> bool {
     nothing_is_kept && !kept_meanwhile && value(&rows, b"k").is_none()
 }
 
-/// Whether a key that is not there takes no memory before it was asked for twice, and is known then.
+/// Returns whether a missing key takes no memory before its second lookup, and is cached after it.
 fn absent_keys_are_kept_when_asked_for_twice() -> bool {
     let rows = rows(1 << 20);
     let ask = || rows.keep(&of(b"k"), stamp(&rows, b"k").unwrap(), None);
@@ -64,7 +65,8 @@ fn absent_keys_are_kept_when_asked_for_twice() -> bool {
     value(&rows, b"k") == Some(None)
 }
 
-/// Whether readers see whole rows while the log comes round again and again. `begin` runs on the reading thread.
+/// Returns whether readers see only intact rows while the log wraps around repeatedly. `begin` runs on the
+/// reading thread.
 fn overwritten_rows_are_none(begin: impl FnOnce() + Send) -> bool {
     let (rows, done, torn) = (rows(48 << 10), AtomicBool::new(false), AtomicBool::new(false));
     let keys: Vec<[u8; 2]> = (0..200).map(|number| [number, 1]).collect();
@@ -115,7 +117,7 @@ fn broken_rules_are_caught() {
     assert!(!overwritten_rows_are_none(|| mutate(Some(Mutation::OverwrittenRowRead))));
 }
 
-/// Rows of one write go; those of other keys stay, in the same line, too.
+/// A write removes the rows of its keys. Other rows stay, even in the same index line.
 #[test]
 fn a_write_takes_out_its_own_rows() {
     let rows = rows(1 << 20);
@@ -131,7 +133,7 @@ fn a_write_takes_out_its_own_rows() {
     rows.load_early(&hashes);
 }
 
-/// A key that is read again and again stays while others pass through.
+/// A frequently read key stays cached while others are evicted.
 #[test]
 fn what_is_asked_for_outlives_the_log() {
     let rows = rows(256 << 10);
@@ -142,7 +144,8 @@ fn what_is_asked_for_outlives_the_log() {
     }
 }
 
-/// Rows give way for lent memory by whole parts; what a reader or writer still has in hand of them counts for nothing.
+/// Whole parts are released for lent memory. Rows and stamps that a reader or writer still holds from them
+/// are invalid.
 #[test]
 fn parts_that_were_given_up_answer_nothing() {
     let rows = rows(1 << 20);
@@ -179,7 +182,8 @@ fn too_little_memory_is_no_cache() {
     assert!(Rows::new(10_000, &cache).is_none());
 }
 
-/// The index was sized by the memory setting and touched at random: 1 MB of data took 260 MB of memory.
+/// Regression test: the index was sized by the memory setting and accessed at random, so 1 MB of data took
+/// 260 MB of memory.
 #[test]
 fn memory_follows_the_data_and_not_the_setting() {
     let rows = rows(4 << 30);

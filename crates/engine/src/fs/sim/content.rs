@@ -1,4 +1,4 @@
-//! Bytes of a simulated file: pages that copies share until one of them is written, zeros that take no memory.
+//! The contents of a simulated file, as copy-on-write pages. Pages of zeros take no memory.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ type Page = [u8; PAGE_BYTES];
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
     len: usize,
-    /// `None` for zeros. What lies behind the length is zero.
+    /// The pages, with `None` for zeros. All bytes beyond the length are zero.
     pages: Vec<Option<Arc<Page>>>,
 }
 
@@ -44,7 +44,7 @@ impl Content {
         }
     }
 
-    /// Reads what there is at `offset`.
+    /// Reads as many bytes as are available at `offset`.
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(self.len);
         let total = buffer.len().min(self.len - start);
@@ -62,7 +62,7 @@ impl Content {
         total
     }
 
-    /// Flips bits of one byte, if there is one.
+    /// Flips bits of the byte at `offset`, if it exists.
     pub(super) fn flip(&mut self, offset: usize, mask: u8) {
         let mut byte = [0];
         if self.read(&mut byte, offset as u64) == 1 {

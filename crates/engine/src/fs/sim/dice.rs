@@ -1,16 +1,17 @@
-//! The simulation's own randomness: the same numbers for a seed on every platform and in every release.
+//! The simulation's random number generator, which yields the same numbers for a seed on every platform and
+//! in every release.
 
 /// A small seeded generator (`SplitMix64`: Steele, Lea and Flood, 2014). For simulations, not for secrets.
 #[derive(Debug, Clone)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Dice that always roll the same for the same seed.
+    /// Creates a generator whose output is determined by the seed.
     pub fn new(seed: u64) -> Dice {
         Dice(seed)
     }
 
-    /// Any number.
+    /// Returns a random `u64`.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -18,23 +19,23 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`; 0 if `end` is 0.
+    /// Returns a number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
-        // The high half of a product: no bias that a test could see, and no division.
+        // Taking the high half of the product avoids a division, and its bias is too small to affect tests.
         ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A length or index below `end`; 0 if `end` is 0.
+    /// Returns a length or index below `end`, or 0 if `end` is 0.
     pub fn index(&mut self, end: usize) -> usize {
         self.below(end as u64) as usize
     }
 
-    /// True once in `n` rolls.
+    /// Returns `true` with a probability of 1 in `n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// Heads or tails.
+    /// Returns `true` with a probability of one half.
     pub fn coin(&mut self) -> bool {
         self.one_in(2)
     }

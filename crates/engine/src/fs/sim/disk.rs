@@ -1,4 +1,4 @@
-//! The simulated device: every operation passes its gate, where it is counted and may go wrong.
+//! The simulated device. Every operation passes through `Disk::gate`, which counts it and may inject a fault.
 
 use super::dice::Dice;
 use super::fault::{Fault, FaultKind, Operation, device_error, full, power_off};
@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The device, its files and its future misfortunes.
+/// The device, its files and its scheduled faults.
 #[derive(Debug)]
 pub(super) struct Disk {
     pub(super) dice: Dice,
@@ -18,20 +18,20 @@ pub(super) struct Disk {
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) faults: Vec<Fault>,
     pub(super) operations: u64,
-    /// The power goes off in the middle of this operation.
+    /// The number of the operation during which the power fails.
     pub(super) off_at: Option<u64>,
     pub(super) off: bool,
     pub(super) capacity_bytes: u64,
     used_bytes: u64,
-    /// One in so many reads that refuse to wait is refused; 0 for none.
+    /// One in this many non-blocking reads is refused. 0 means none.
     pub(super) cold_one_in: u64,
-    /// Time since the first life began.
+    /// The simulated time since the first boot.
     pub(super) elapsed: Duration,
-    /// The next sync that takes long.
+    /// The next slow sync.
     pub(super) slow: Option<SlowSync>,
 }
 
-/// A sync that takes long, and what happens meanwhile.
+/// A slow sync, and a callback that runs during it.
 pub(super) struct SlowSync {
     pub(super) path_contains: String,
     pub(super) takes: Duration,
@@ -44,15 +44,15 @@ impl std::fmt::Debug for SlowSync {
     }
 }
 
-/// Time of an operation that nothing slows.
+/// The duration of a normal operation.
 const OPERATION_TAKES: Duration = Duration::from_micros(20);
 
-/// How an operation is to go.
+/// The outcome that is chosen for an operation.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub(super) enum Verdict {
     Go,
     Fail(FaultKind),
-    /// The power goes off in the middle.
+    /// The power fails during the operation.
     Off,
 }
 
@@ -75,7 +75,8 @@ impl Disk {
         }
     }
 
-    /// What the next life finds: after power loss, or after a kill of the process only.
+    /// Returns the device as the next process finds it, after a power failure or after only the process was
+    /// killed.
     pub(super) fn survivors(&mut self, power_lost: bool) -> Disk {
         let mut next = Disk::new(self.dice.next_u64());
         let mut dice = Dice::new(self.dice.next_u64());
@@ -98,7 +99,7 @@ impl Disk {
         next
     }
 
-    /// Every operation comes through here first.
+    /// Counts an operation and decides its outcome. Every operation calls this first.
     pub(super) fn gate(&mut self, operation: Operation, path: &Path) -> io::Result<Verdict> {
         if self.off {
             return Err(power_off());
@@ -115,7 +116,7 @@ impl Disk {
         Ok(struck.map_or(Verdict::Go, Verdict::Fail))
     }
 
-    /// For operations that happen whole or not at all: whether this one happens, and what it answers then.
+    /// For an atomic operation, returns whether it takes effect and the result that it reports.
     pub(super) fn whole(&mut self, operation: Operation, path: &Path) -> io::Result<(bool, io::Result<()>)> {
         Ok(match self.gate(operation, path)? {
             Verdict::Go => (true, Ok(())),
@@ -124,7 +125,7 @@ impl Disk {
         })
     }
 
-    /// For operations that only look.
+    /// Applies `gate` to a read-only operation.
     pub(super) fn look(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
         self.whole(operation, path)?.1
     }
@@ -137,7 +138,7 @@ impl Disk {
         }
     }
 
-    /// The folder that a new name is to be in.
+    /// Checks that the parent of `path` is an existing directory.
     pub(super) fn check_parent(&self, path: &Path) -> io::Result<()> {
         match path.parent().map(|parent| self.names.get(parent)) {
             Some(Some(Node::Dir)) => Ok(()),
@@ -172,7 +173,7 @@ impl Disk {
         self.capacity_bytes.saturating_sub(self.used_bytes)
     }
 
-    /// Grows the file to at least `len` on the books; the device must have the space.
+    /// Accounts for growing the file to at least `len`. Fails if the device lacks the space.
     pub(super) fn claim(&mut self, inode: usize, len: usize) -> io::Result<()> {
         let more = len.saturating_sub(self.inodes[inode].len()) as u64;
         if self.inodes[inode].links > 0 {
@@ -184,7 +185,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Cuts the file to `len` on the books.
+    /// Accounts for truncating the file to `len`.
     pub(super) fn give_back(&mut self, inode: usize, len: usize) {
         if self.inodes[inode].links > 0 {
             self.used_bytes -= self.inodes[inode].len().saturating_sub(len) as u64;

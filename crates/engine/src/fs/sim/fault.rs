@@ -1,21 +1,21 @@
-//! What goes wrong on request.
+//! Fault injection for the simulated file system.
 
 use std::io;
 use std::path::Path;
 
-/// What the engine asks of a file system, as far as faults distinguish it.
+/// The classes of file system operations that a fault can target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Operation {
     /// Creating a file.
     Create,
-    /// Opening one.
+    /// Opening a file.
     Open,
-    /// Renaming, linking, removing, creating a folder.
+    /// Renaming, linking, removing, or creating a directory.
     Name,
-    /// Looking: lists, lengths, existence, locks, free space.
+    /// Listing, locking, or querying length, existence or free space.
     Look,
-    /// Making a folder's names durable.
+    /// Syncing a directory.
     SyncDir,
     /// Reading bytes.
     Read,
@@ -27,45 +27,45 @@ pub enum Operation {
     Allocate,
 }
 
-/// How an operation goes wrong.
+/// The way in which an operation fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// It fails with an input/output error. A write may have written a part; a sync may have synced a part, and what it did not sync the system
-    /// drops to sync later.
+    /// The operation fails with an I/O error. A write or sync may have partly succeeded, and the system does
+    /// not retry what a failed sync left out.
     Error,
-    /// It fails because the device is full.
+    /// The operation fails because the device is full.
     Full,
-    /// A read answers with bytes from another place of the file, without an error.
+    /// A read returns bytes from another offset of the file, without an error.
     Misdirected,
-    /// A write takes only a part, and the rest is written by another operation, as by a program
-    /// that retries: in between, everything may happen.
+    /// A write is split into two operations, as when a program retries a short write. Any other fault can
+    /// occur between them.
     Short,
 }
 
-/// A rule: the operations it applies to go wrong.
+/// A rule that makes matching operations fail.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// The operations; `None` for all.
+    /// The class of operations to match, or `None` for all.
     pub operation: Option<Operation>,
-    /// Only on paths that contain this.
+    /// Only paths that contain this string match.
     pub path_contains: String,
-    /// So many matching operations go well first.
+    /// The number of matching operations that succeed first.
     pub skip: u64,
-    /// Then so many go wrong.
+    /// The number of matching operations that then fail.
     pub times: u64,
-    /// How.
+    /// The way in which they fail.
     pub kind: FaultKind,
 }
 
 impl Fault {
-    /// The next matching operation fails with an input/output error.
+    /// Returns a rule that fails the next matching operation with an I/O error.
     pub fn once(operation: Operation, path_contains: &str) -> Fault {
         let path_contains = path_contains.to_owned();
         Fault { operation: Some(operation), path_contains, skip: 0, times: 1, kind: FaultKind::Error }
     }
 
-    /// Whether this operation goes wrong; counts it.
+    /// Counts an operation and returns whether it fails.
     pub(super) fn strikes(&mut self, operation: Operation, path: &Path) -> bool {
         let matches = self.operation.is_none_or(|wanted| wanted == operation)
             && (self.path_contains.is_empty() || path.to_string_lossy().contains(&self.path_contains))
@@ -96,7 +96,7 @@ pub(super) fn full() -> io::Error {
     io::Error::from_raw_os_error(28)
 }
 
-/// What every operation answers once the power is off.
+/// Returns the error of every operation after the power has failed.
 pub(super) fn power_off() -> io::Error {
     io::Error::other("the simulated machine is off")
 }

@@ -1,9 +1,10 @@
-//! A simulated file's bytes: as the running system sees them, as the device has them, and what lies between.
+//! A simulated file: its contents as the running system sees them, its durable contents, and the unsynced
+//! changes.
 
 use super::content::Content;
 use super::dice::Dice;
 
-/// A device writes such a piece whole or not at all.
+/// The unit that a device writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// A change that is not yet durable.
@@ -19,12 +20,12 @@ pub(super) struct Inode {
     current: Content,
     durable: Content,
     pending: Vec<Change>,
-    /// Names that the running system sees.
+    /// The number of links that the running system sees.
     pub(super) links: u32,
 }
 
 impl Inode {
-    /// A file that survived with these bytes.
+    /// Creates a file that survived a power failure with these contents.
     fn survived(content: Content) -> Inode {
         Inode { durable: content.clone(), current: content, pending: Vec::new(), links: 0 }
     }
@@ -54,7 +55,7 @@ impl Inode {
         self.sync_first(self.pending.len());
     }
 
-    /// Changes that are not yet durable.
+    /// Returns the number of changes that are not yet durable.
     pub(super) fn unsynced(&self) -> usize {
         self.pending.len()
     }
@@ -66,7 +67,8 @@ impl Inode {
         }
     }
 
-    /// A sync that fails: some changes reach the device, and the system does not remember that the others did not.
+    /// Simulates a failed sync: some changes reach the device, and the system forgets that the others did
+    /// not.
     pub(super) fn fail_sync(&mut self, dice: &mut Dice) {
         for change in std::mem::take(&mut self.pending) {
             if dice.coin() {
@@ -75,20 +77,21 @@ impl Inode {
         }
     }
 
-    /// Changes a byte on the device, unnoticed.
+    /// Silently corrupts a byte on the device.
     pub(super) fn damage(&mut self, offset: usize, mask: u8) {
         self.current.flip(offset, mask);
         self.durable.flip(offset, mask);
     }
 
-    /// What is left after power loss: what was synced, and any part of the rest.
+    /// Returns the file after a power failure: the synced data and an arbitrary part of the rest.
     pub(super) fn after_power_loss(&self, dice: &mut Dice) -> Inode {
         let mut content = self.durable.clone();
         let style = dice.below(5);
         let kept = dice.index(self.pending.len() + 1);
         for (index, change) in self.pending.iter().enumerate() {
             match style {
-                // Nothing, everything, a beginning with a torn last write, any writes, any sectors.
+                // The styles keep nothing, everything, a prefix with a torn last write, random writes, or
+                // random sectors.
                 0 => {}
                 1 => change.apply(&mut content),
                 2 if index < kept => change.apply(&mut content),
@@ -111,7 +114,7 @@ impl Change {
         }
     }
 
-    /// Any of the sectors, in any order.
+    /// Applies a random subset of the change's sectors.
     fn tear(&self, to: &mut Content, dice: &mut Dice) {
         match self {
             Change::Length(len) if dice.coin() => to.set_len(*len),

@@ -1,8 +1,9 @@
 //! A simulated file system that loses power: seeded, deterministic, in memory.
 //!
-//! It keeps what the running system sees apart from what is durable. When the power goes, of every file survives what was synced and any part of
-//! the rest, torn at sectors and in any order; of every folder the synced names and any part of the changes since. A *kill* of the process keeps
-//! the page cache: all that was written, synced or not, is still there and still not durable.
+//! It tracks the state that the running system sees separately from the durable state. After a power failure,
+//! each file keeps its synced data and an arbitrary part of the rest, torn at sector boundaries and in any
+//! order. Each directory keeps its synced entries and an arbitrary part of the later changes. A *kill* of the
+//! process keeps the page cache: all written data is still present, and unsynced data is still not durable.
 //!
 //! ```
 //! use kvorum_engine::fs::{Fs, sim::SimFs};
@@ -43,14 +44,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The simulated file system; clones are the same one.
+/// The simulated file system. Clones share the same device.
 #[derive(Debug, Clone)]
 pub struct SimFs {
     disk: Arc<Mutex<Disk>>,
 }
 
 impl SimFs {
-    /// An empty device. All its misfortunes follow from the seed.
+    /// Creates an empty device. The seed determines all its random behavior.
     pub fn new(seed: u64) -> SimFs {
         SimFs::of(Disk::new(seed))
     }
@@ -59,17 +60,18 @@ impl SimFs {
         SimFs { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    /// Switches this machine off and gives what the next one finds on the device.
+    /// Cuts the power and returns the device as it is found after a reboot.
     pub fn after_power_loss(&self) -> SimFs {
         self.next_life(true)
     }
 
-    /// Kills the process and gives what the next one finds: all that was written, still not durable where it was not.
+    /// Kills the process and returns the file system that the next one finds. All written data is present,
+    /// but unsynced data is still not durable.
     pub fn after_kill(&self) -> SimFs {
         self.next_life(false)
     }
 
-    /// A copy of the device as it is; this machine continues.
+    /// Returns a copy of the device in its current state. The original keeps running.
     #[must_use]
     pub fn copy(&self) -> SimFs {
         SimFs::of(self.disk.lock().survivors(false))
@@ -81,75 +83,76 @@ impl SimFs {
         SimFs::of(disk.survivors(power_lost))
     }
 
-    /// The machine goes off in the middle of the operation with this number, counted from 1.
+    /// Schedules a power failure during the operation with this number, counted from 1.
     pub fn off_at(&self, operation: u64) {
         self.disk.lock().off_at = Some(operation);
     }
 
-    /// The machine goes off now.
+    /// Cuts the power now.
     pub fn switch_off(&self) {
         self.disk.lock().off = true;
     }
 
-    /// The next sync of a file whose path contains this takes so long, by [`SimFs::clock`]. `meanwhile` runs in the middle of it, before any of
-    /// it is durable.
+    /// Makes the next sync of a file whose path contains `path_contains` last for `takes`, as measured by
+    /// [`SimFs::clock`]. `meanwhile` runs during the sync, before any of its data is durable.
     pub fn slow_sync(&self, path_contains: &str, takes: Duration, meanwhile: impl FnOnce() + Send + 'static) {
         let path_contains = path_contains.to_owned();
         self.disk.lock().slow = Some(SlowSync { path_contains, takes, meanwhile: Box::new(meanwhile) });
     }
 
-    /// Withdraws the slow sync that has not come; whether there was one.
+    /// Cancels the scheduled slow sync. Returns whether one was still pending.
     pub fn withdraw_slow_sync(&self) -> bool {
         self.disk.lock().slow.take().is_some()
     }
 
-    /// The machine's clock: it moves with every operation on the device, and continues in the next life.
+    /// Returns the machine's clock, which advances with every operation on the device and continues after a
+    /// restart.
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::new(DeviceClock { disk: Arc::clone(&self.disk) })
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub fn pass(&self, time: Duration) {
         self.disk.lock().elapsed += time;
     }
 
-    /// Whether the machine went off.
+    /// Returns whether the machine is off.
     pub fn is_off(&self) -> bool {
         self.disk.lock().off
     }
 
-    /// Operations so far.
+    /// Returns the number of operations so far.
     pub fn operations(&self) -> u64 {
         self.disk.lock().operations
     }
 
-    /// Adds a rule for things to go wrong.
+    /// Adds a fault rule.
     pub fn inject(&self, fault: Fault) {
         self.disk.lock().faults.push(fault);
     }
 
-    /// Withdraws all rules; whether one had more to spoil.
+    /// Removes all fault rules. Returns whether any was still active.
     pub fn heal(&self) -> bool {
         !std::mem::take(&mut self.disk.lock().faults).is_empty()
     }
 
-    /// Sets how many bytes the device holds; files already there stay.
+    /// Sets the capacity of the device in bytes. Existing files are kept.
     pub fn set_capacity(&self, bytes: u64) {
         self.disk.lock().capacity_bytes = bytes;
     }
 
-    /// One in so many reads that refuse to wait for the device is refused; 0 (as at the beginning) for none.
+    /// Makes one in `one_in` non-blocking reads fail as uncached. 0, the default, means none.
     pub fn set_cold_reads(&self, one_in: u64) {
         self.disk.lock().cold_one_in = one_in;
     }
 
-    /// All files in order, with their lengths.
+    /// Returns all files in order, with their lengths.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let disk = self.disk.lock();
         disk.names.files().map(|(path, inode)| (path.to_owned(), disk.inodes[inode].len() as u64)).collect()
     }
 
-    /// A file's bytes as the running system sees them.
+    /// Returns a file's contents as the running system sees them.
     pub fn bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk.lock();
         let inode = &disk.inodes[disk.file(path).ok()?];
@@ -158,7 +161,7 @@ impl SimFs {
         Some(bytes)
     }
 
-    /// Flips the bits of `mask` in one byte on the device, unnoticed.
+    /// Silently flips the bits of `mask` in one byte on the device.
     ///
     /// # Errors
     /// If there is no such file.
@@ -327,7 +330,7 @@ impl Fs for SimFs {
     }
 }
 
-/// Time as the device spends it.
+/// A clock that reports the device's simulated time.
 struct DeviceClock {
     disk: Arc<Mutex<Disk>>,
 }
@@ -414,7 +417,7 @@ impl File for SimFile {
         let offset = usize::try_from(offset).map_err(|_| full())?;
         let mut disk = self.disk.lock();
         let verdict = disk.gate(Operation::Write, &self.path)?;
-        // What goes wrong goes wrong in the middle.
+        // A failing write stops at a random point.
         let (count, answer) = match verdict {
             Verdict::Fail(FaultKind::Short) => {
                 let count = disk.dice.index(bytes.len() + 1);

@@ -1,10 +1,11 @@
-//! The simulated folders: the names that the running system sees, those that are durable, and the changes between.
+//! The simulated directories: the entries that the running system sees, the durable entries, and the unsynced
+//! changes.
 
 use super::dice::Dice;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What a name means.
+/// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Node {
     Dir,
@@ -51,7 +52,7 @@ impl Names {
         self.pending.push(change);
     }
 
-    /// The names directly in `dir`.
+    /// Returns the entries directly in `dir`.
     pub(super) fn list<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = (&'a Path, Node)> {
         self.current
             .range(dir.to_owned()..)
@@ -60,7 +61,7 @@ impl Names {
             .map(|(path, &node)| (path.as_path(), node))
     }
 
-    /// All files that the running system sees.
+    /// Returns all files that the running system sees.
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, usize)> {
         self.current.iter().filter_map(|(path, node)| match node {
             Node::File(inode) => Some((path.as_path(), *inode)),
@@ -68,7 +69,7 @@ impl Names {
         })
     }
 
-    /// Makes the changes of one folder durable, in order.
+    /// Makes the changes of one directory durable, in order.
     pub(super) fn sync_dir(&mut self, dir: &Path) {
         let (synced, left) =
             std::mem::take(&mut self.pending).into_iter().partition(|change| change.touches(dir));
@@ -81,8 +82,8 @@ impl Names {
         }
     }
 
-    /// What is left after power loss: what was synced, and of the rest in each folder a beginning or any part. Folders whose own name is
-    /// gone are gone with all that is in them.
+    /// Returns the entries after a power failure: the synced ones and, for each directory, a prefix or an
+    /// arbitrary subset of the unsynced changes. A directory whose own entry is lost loses all its contents.
     pub(super) fn after_power_loss(&self, dice: &mut Dice) -> Names {
         let mut map = self.durable.clone();
         let mut plans: BTreeMap<&Path, (u64, bool)> = BTreeMap::new();
@@ -91,7 +92,7 @@ impl Names {
             let kept = match plan.0 {
                 0 => false,
                 1 => true,
-                // A beginning.
+                // Keep a prefix of the changes.
                 2 => {
                     plan.1 &= !dice.one_in(4);
                     plan.1
@@ -113,7 +114,7 @@ impl Names {
         Names { current: durable.clone(), durable, pending: Vec::new() }
     }
 
-    /// The files that a name, a durable name or a pending change still refers to get new numbers.
+    /// Renumbers the inodes that a current entry, a durable entry or a pending change refers to.
     pub(super) fn renumber(&mut self, renumber: &mut dyn FnMut(usize) -> usize) {
         let nodes = self.current.values_mut().chain(self.durable.values_mut());
         let pending = self.pending.iter_mut().filter_map(|change| match change {
@@ -165,7 +166,7 @@ impl Change {
         path.parent().unwrap_or(path)
     }
 
-    /// A folder above has another name now.
+    /// Updates the paths after an ancestor directory was renamed.
     fn follow(&mut self, old: &Path, new: &Path) {
         let follow = |path: &mut PathBuf| {
             if let Ok(rest) = path.strip_prefix(old) {
@@ -186,7 +187,7 @@ fn joined(path: &Path, rest: &Path) -> PathBuf {
     if rest.as_os_str().is_empty() { path.to_owned() } else { path.join(rest) }
 }
 
-/// The root and the current folder are always there.
+/// Returns whether `path` is the root or the current directory, which always exist.
 pub(super) fn is_root(path: &Path) -> bool {
     path.parent().is_none_or(|parent| parent == path) || path.as_os_str().is_empty()
 }
