@@ -1,4 +1,5 @@
-//! The strategy without files: what it chooses, and that choosing comes to an end with a tree in order.
+//! Tests of the compaction strategy without files: its choices, and that it converges to a tree that needs no
+//! compaction.
 
 use super::garbage::Forgettable;
 use super::purge::Purges;
@@ -108,10 +109,11 @@ fn quiet_times_bring_down_what_does_not_press() {
 
 #[test]
 fn level_sizes_follow_the_largest_level() {
-    // The last level holds 100 targets of level 0: there are two levels above it, and level 0 goes to the first of them.
+    // The last level is 100 times the target of level 0, so two levels above it are used, and level 0 goes to
+    // the upper one.
     let large = levels(vec![(0, table(9, 0, 9, 1100)), (6, table(1, 5, 9, 100_000))]);
     assert_eq!(chosen(&large, &keep_all()), Some(Choice::Move { table: 9, to: 4 }));
-    // A level that outgrows its tenth of the next sends down the table that meets least.
+    // A level that exceeds a tenth of the next compacts the table with the least overlap.
     let grown = levels(vec![
         (5, table(2, 0, 9, 9_000)),
         (5, table(3, 10, 19, 9_000)),
@@ -201,7 +203,7 @@ fn tables_that_point_into_a_victim_are_rewritten() {
     assert_eq!(choose(&shape, &SIZES, &keep_all(), &[70]), Some(Choice::Merge { inputs: vec![2], to: 6 }));
 }
 
-/// Carries out a choice on properties alone: outputs hold the inputs' keys, cut at the table size.
+/// Simulates a choice using only properties. The outputs cover the inputs' keys, split at the table size.
 fn carry_out(levels: &mut Levels, choice: &Choice, next_id: &mut u64) {
     let mut take = |id: u64| {
         levels.iter_mut().enumerate().find_map(|(level, tables)| {

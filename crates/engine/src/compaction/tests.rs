@@ -1,4 +1,4 @@
-//! Whole compactions in a store.
+//! End-to-end tests of compactions in a store.
 
 use crate::batch::{Attributes, Batch};
 use crate::error::Error;
@@ -118,18 +118,19 @@ fn a_snapshot_and_the_history_above_the_floor_stay() {
     assert_eq!(files(dir.path()), 0);
 }
 
-/// Answers that had been looked up before a clear were kept, and given again once compaction had purged the clear: what was deleted came back.
+/// Regression test: results that were cached before a clear were returned again once compaction had purged
+/// the clear, so deleted data reappeared.
 #[test]
 fn what_was_known_before_a_clear_does_not_come_back_with_compaction() {
     let dir = TempDir::new().unwrap();
-    // With memory for a cache of answers.
+    // Use enough memory to enable the row cache.
     let settings = Settings { memory_bytes: 64 << 20, background_threads: false, ..Settings::of_server() };
     let store = Store::open(dir.path(), settings, Parts::real()).unwrap();
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
     let model = fill(&store, &tree, 1);
     store.flush().unwrap();
     let found = || model.keys().filter(|key| tree.get(key, &View::newest()).unwrap().is_some()).count();
-    // A key that is asked for repeatedly is cached, before the clear and under it.
+    // Read each key repeatedly so that it is cached, both before and after the clear.
     (0..3).for_each(|_| assert_eq!(found(), model.len()));
     write(&store, |batch| batch.clear(&tree, 9000));
     let deleted = |key: &&Vec<u8>| {
@@ -162,8 +163,8 @@ fn a_cleared_tree_is_dropped_unread() {
     assert_eq!(rows(&tree).len(), 1);
 }
 
-/// Entries that move to another replica can be older than tombstones that were purged there. They
-/// were refused and reported as stored, and the old owner dropped the only copy.
+/// Regression test: entries that move to another replica can be older than tombstones that were purged there.
+/// They were rejected but reported as stored, and the old owner dropped the only copy.
 #[test]
 fn a_batch_below_what_was_collected_is_refused() {
     let dir = TempDir::new().unwrap();
@@ -178,7 +179,7 @@ fn a_batch_below_what_was_collected_is_refused() {
     batch.put(&tree, b"k", 70, b"back from the dead", Attributes::default());
     assert!(matches!(store.write(batch, Durability::Buffered), Err(crate::Error::BelowFloor { .. })));
     write(&store, |batch| batch.put(&tree, b"k", 71, b"new", Attributes::default()));
-    // Another copy of the tree knows better.
+    // Data that is taken over from another replica is accepted below the floor.
     write(&store, |batch| {
         batch.take_over();
         batch.put(&tree, b"never deleted", 5, b"old", Attributes::default());
@@ -205,7 +206,7 @@ fn flushes_wait_for_a_level_0_that_has_grown_too_large() {
     assert!(version > 20, "it takes more than a few");
     let stats = store.stats();
     assert_eq!((stats.levels[0].tables, stats.compaction_debt_bytes), (version, stats.levels[0].bytes));
-    // What would be flushed now waits, until a compaction has run.
+    // The next flush waits until a compaction has run.
     write(&store, |batch| batch.put(&tree, b"k", 1000, &vec![7; 300 << 10], Attributes::default()));
     write(&store, |batch| batch.put(&tree, b"l", 1001, &vec![7; 300 << 10], Attributes::default()));
     assert!(!store.shared.flush_some().unwrap());
@@ -215,7 +216,7 @@ fn flushes_wait_for_a_level_0_that_has_grown_too_large() {
     assert_eq!(rows(&tree).len() as u64, version + 2);
 }
 
-/// Two hundred entries that expire at `at`, in one table.
+/// Writes one table with 200 entries that expire at `at`.
 fn fill_expiring(store: &Store, tree: &Tree, at: u64) {
     let attributes = Attributes { expires_at: Some(at), ..Attributes::default() };
     (0..200).for_each(|i| write(store, |batch| batch.put(tree, &key(i), 1 + i, b"v", attributes)));
@@ -242,7 +243,7 @@ fn what_expired_becomes_a_tombstone_of_its_version() {
     assert_eq!((tree.stats().tables, files(dir.path())), (0, 0));
 }
 
-/// Notes how many entries it is told of, and which of them were named.
+/// Records the number of reported entries and the listed keys.
 #[derive(Default)]
 struct Told(Mutex<(u64, BTreeMap<Vec<u8>, Version>)>);
 
@@ -260,7 +261,7 @@ fn the_owner_is_told_once_of_each_key_that_has_expired() {
     let (dir, told) = (TempDir::new().unwrap(), Arc::new(Told::default()));
     let store = open_with(dir.path(), Parts { expiry_listener: Some(told.clone()), ..Parts::real() });
     let tree = store.tree("t", TreeSettings::with_history()).unwrap();
-    // A key is written again before it expires: neither its old entry nor the new one counts.
+    // This key has a newer entry that does not expire, so neither of its entries is reported.
     write(&store, |batch| batch.put(&tree, &key(7), 900, b"v", Attributes::default()));
     fill_expiring(&store, &tree, 1000);
     tree.set_expiry_floor(1000).unwrap();
@@ -270,7 +271,8 @@ fn the_owner_is_told_once_of_each_key_that_has_expired() {
     assert_eq!((count, named.len(), named.get(&key(8)[..])), (199, 199, Some(&9)));
 }
 
-/// A clock that was ahead once had raised the floor, and it outlived the clock: what had not expired yet was deleted.
+/// Regression test: a clock that was ahead raised the expiry floor, which persisted after the clock was
+/// corrected, so unexpired entries were deleted.
 #[test]
 fn the_time_of_a_wrong_clock_is_dropped() {
     let dir = TempDir::new().unwrap();
@@ -281,7 +283,7 @@ fn the_time_of_a_wrong_clock_is_dropped() {
     fill_expiring(&store, &tree, 1000);
     store.compact().unwrap();
     assert_eq!(rows(&tree).len(), 200, "the clock was set right");
-    // As earlier releases left it in the manifest.
+    // Store the floor in the manifest, as earlier releases did.
     let floor = Change::Floor { tree: tree.id(), floor: FloorKind::Expiry, value: 5000 };
     store.shared.edit(vec![floor], || ()).unwrap();
     store.close().unwrap();
@@ -312,7 +314,8 @@ fn a_table_that_expired_whole_goes_unread() {
     assert!(matches!(store.write(&batch, Durability::Buffered), Err(crate::Error::BelowFloor { .. })));
 }
 
-/// Writers, a reader, flushes and compactions on threads of their own: each reader's view of a key only rises, and the end is exact.
+/// Runs writers, a reader, flushes and compactions on separate threads. The version that the reader sees for
+/// a key must never decrease, and the final state must be exact.
 #[test]
 fn compactions_in_the_background_change_no_answer() {
     const KEYS: u64 = 300;
@@ -355,7 +358,7 @@ fn compactions_in_the_background_change_no_answer() {
     };
     std::thread::scope(|scope| {
         let reader = scope.spawn(read);
-        // Odd and even versions of a key come from one writer each, so every key's versions rise.
+        // All versions of a key have the same parity and so come from one writer, in increasing order.
         let writers = [scope.spawn(|| write_all(0)), scope.spawn(|| write_all(1))];
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         done.store(true, std::sync::atomic::Ordering::Relaxed);

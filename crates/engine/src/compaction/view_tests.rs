@@ -1,4 +1,4 @@
-//! The model of views, played at random.
+//! Randomized tests of compaction against the model of views.
 
 use super::view_world::{Action, KEYS, PURGE, VERSIONS, World, action, key_of};
 use crate::types::Kind;
@@ -16,7 +16,8 @@ fn play(newest_only: bool, actions: &[Action]) -> World {
     world
 }
 
-/// Plays, then lets compaction come to an end: each key has its newest value, and nothing else is left.
+/// Applies the actions and compacts to completion, then checks that only the newest value of each key is
+/// left.
 fn settle(newest_only: bool, actions: &[Action]) {
     let mut world = play(newest_only, actions);
     world.snapshots.clear();
@@ -28,7 +29,8 @@ fn settle(newest_only: bool, actions: &[Action]) {
     ] {
         world.act(&last);
     }
-    // What a clear hides goes first; the clear itself, once nothing is under it; then what was with it loses its sequence.
+    // Several passes are needed: first the entries under a clear are dropped, then the clear itself, and then
+    // the entries written with it lose their sequence.
     world.act(&Action::Compact { from: 0, count: 99 });
     world.act(&Action::Compact { from: 0, count: 99 });
     world.check();
@@ -57,7 +59,7 @@ proptest! {
     }
 }
 
-/// What the stream must not do, done: the model of views sees it.
+/// Checks that the model of views detects bugs that are injected into the stream.
 #[cfg(feature = "mutations")]
 #[test]
 fn mutations_are_caught() {

@@ -1,5 +1,6 @@
-//! The model of views: whatever is written, sealed and compacted in whatever order, every view that is allowed sees what the plain list
-//! of all operations says. Of what was declared garbage anything may be missing, and in the end everything is.
+//! A model for testing compaction against views. After any order of writes, seals and compactions, every
+//! valid view must see what the plain list of all operations implies. Entries that purge markers cover may be
+//! missing, and must all be gone in the end.
 
 use super::purge::{Gathering, Purges};
 use super::rules::{MemorySpan, Rules, Span};
@@ -19,13 +20,13 @@ fn head_of(entry: &InternalEntry) -> Head {
 
 pub(super) const KEYS: u8 = 3;
 pub(super) const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "" };
-/// Purge markers: where the key of each begins, and where its range ends if not with what begins so.
+/// The purge markers: the key suffix of each, and the end of its range if that is not a prefix range.
 const MARKERS: [(&[u8], Option<&[u8]>); 3] = [(b"", None), (&[1], None), (&[0], Some(&[2]))];
 pub(super) const VERSIONS: u64 = 16;
-/// What every view must see of a key: version and payload of a value that has not expired.
+/// The expected result for a key: the version and payload of an unexpired value.
 type Answer = Option<(Version, Bytes)>;
 
-/// The first key can't be covered, the others can.
+/// Returns the bytes of a key. Markers cannot cover the first key, but can cover the others.
 pub(super) fn key_of(key: u8) -> Bytes {
     if key == 0 { Bytes::from_static(&[0x10]) } else { Bytes::copy_from_slice(&[PURGE.covered, key]) }
 }
@@ -34,7 +35,7 @@ fn marker_key(marker: usize) -> Bytes {
     [&[PURGE.marker], MARKERS[marker].0].concat().into()
 }
 
-/// Whether a marker covers a key, as its description says.
+/// Returns whether a marker covers a key, according to `MARKERS`.
 fn covers(marker: usize, key: u8) -> bool {
     key > 0 && [true, key == 1, key < 2][marker]
 }
@@ -65,7 +66,7 @@ pub(super) enum Action {
         marker: usize,
         version: Version,
     },
-    /// Of the markers that were written.
+    /// Retracts the `nth` of the written markers.
     RetractPurge {
         nth: usize,
     },
@@ -148,10 +149,10 @@ impl Source {
 #[derive(Default)]
 pub(super) struct World {
     newest_only: bool,
-    /// All that was ever written, in order, with true sequences.
+    /// All operations ever written, in order, with their real sequences.
     truth: Vec<(Space, InternalEntry)>,
     memory: Source,
-    /// The newest first.
+    /// The sealed sources, newest first.
     pub(super) sources: Vec<Source>,
     sequence: Sequence,
     sealed_largest: Version,
@@ -160,7 +161,8 @@ pub(super) struct World {
     tombstone_floor: Version,
     collected: Version,
     expiry_floor: u64,
-    /// Purge markers that have begun to act, each with the version below which it covers keys: that can't be undone.
+    /// The purge markers that have become active, each with the version below which it covers keys. This is
+    /// irreversible.
     pub(super) acting: Vec<(usize, Version)>,
 }
 
@@ -231,7 +233,7 @@ impl World {
             | Action::RetractClear { version }
             | Action::Purge { version, .. }
                 if self.refuses(version) => {}
-            // A tree that keeps no history can't bring back what a retracted entry hid.
+            // A tree without history cannot restore what a retracted entry shadowed.
             Action::Retract { .. } | Action::RetractPurge { .. } if self.newest_only => {}
             Action::Put { key, version, expires_at } => {
                 self.write(Space::Data, Some(key), version, Kind::Value, expires_at);
@@ -266,7 +268,7 @@ impl World {
         }
     }
 
-    /// What a flush does: the memtable becomes a source, through the same stream.
+    /// Simulates a flush: the memtable becomes a source and passes through the compaction stream.
     fn seal(&mut self) {
         let sealed = std::mem::take(&mut self.memory);
         let values = sealed.data.iter().filter(|e| e.kind != Kind::Retract);
@@ -281,7 +283,7 @@ impl World {
         clears_of(entries.into_iter())
     }
 
-    /// What all compactions of this moment go by.
+    /// Returns the rules that all compactions in the current state share.
     fn rules(&self) -> Rules {
         let mut views = self.snapshots.clone();
         views.sort_unstable();
@@ -344,7 +346,7 @@ impl World {
         self.sources.insert(from, Source { data, clears, purged_upto: rules.purged_upto });
     }
 
-    /// What the files say, read as the store reads them.
+    /// Looks up a key in the sources, as the store does.
     fn stored(&self, key: u8, view: &Visibility<&[Version]>) -> Answer {
         let mut lookup = Lookup::new(Visibility { at: view.at, upto: view.upto, hidden: view.hidden });
         'sources: for source in [&self.memory].into_iter().chain(&self.sources) {
@@ -359,7 +361,8 @@ impl World {
         self.answer(lookup.into_best(), self.clears().seen(view))
     }
 
-    /// A marker acts once the history at its version is gone, if every view sees it and it was not taken back.
+    /// Records the markers that have become active: their history is gone, every view sees them, and they
+    /// were not retracted.
     fn note_acting(&mut self) {
         let oldest = self.snapshots.iter().copied().min().unwrap_or(Sequence::MAX);
         for (marker, version) in (0..MARKERS.len()).flat_map(|marker| (1..VERSIONS).map(move |v| (marker, v)))
@@ -376,13 +379,14 @@ impl World {
         }
     }
 
-    /// The version below which a key is garbage; 0 if it is not.
+    /// Returns the version below which a key is garbage, or 0 if there is none.
     pub(super) fn garbage_below(&self, key: u8) -> Version {
         let covering = self.acting.iter().filter(|(marker, _)| covers(*marker, key));
         covering.map(|(_, version)| *version).max().unwrap_or(0)
     }
 
-    /// A peer that has all up to where deletions may be forgotten gets the rest from here: markers must be among it.
+    /// Checks that markers above the GC floor still exist. A replica that is up to date as far as that floor
+    /// gets the rest from this tree, and needs them.
     fn check_markers(&self) {
         let all = || self.sources.iter().chain([&self.memory]);
         for &(marker, version) in &self.acting {
@@ -396,7 +400,7 @@ impl World {
         }
     }
 
-    /// What the plain list of operations says, and the version that decides.
+    /// Returns the result according to the plain list of operations, and the winning version.
     fn true_answer(&self, key: u8, view: &Visibility<&[Version]>) -> (Answer, Version) {
         let mut seen: Vec<_> = self
             .truth
@@ -455,14 +459,14 @@ fn clears_of<'a>(entries: impl Iterator<Item = &'a InternalEntry>) -> Clears {
     })
 }
 
-/// Merges the inputs, the newest first, and lets the stream judge.
+/// Merges the inputs, given newest first, and filters them through the stream.
 fn run<'a>(
     rules: &Rules,
     space: Space,
     inputs: impl Iterator<Item = &'a [InternalEntry]>,
 ) -> Vec<InternalEntry> {
     let mut entries: Vec<_> = inputs.flatten().cloned().collect();
-    // Stable: of equal pairs the newer source's come first, as each source has them.
+    // The sort is stable, so for equal pairs the newer source's entries come first, in their original order.
     entries.sort_by_key(|e| (e.key.clone(), !e.version));
     let (mut stream, mut out) = (Stream::new(rules, space), Vec::new());
     let count = entries.len();

@@ -1,4 +1,4 @@
-//! Whole tables: what goes in comes out, by every way of reading, and no damage passes.
+//! Tests of whole tables: every way of reading returns what was written, and all damage is detected.
 
 use super::*;
 use crate::cache::{Cache, CacheSettings};
@@ -215,7 +215,7 @@ fn many(count: u64) -> Vec<Row> {
     (0..count).map(|i| value(format!("key:{i:08}"), i, format!("value {i}").repeat(5))).collect()
 }
 
-/// Reads everything there is by every way; the first error met.
+/// Reads the whole table by scans and lookups, stopping at the first error.
 fn read_all(bench: &Bench, meta: &TableMeta, keys: &[Row]) -> Result<Vec<InternalEntry>> {
     let table = bench.open(meta)?;
     let mut all = Vec::new();
@@ -366,7 +366,7 @@ fn a_table_from_an_earlier_run_of_this_format_is_read() {
     assert_eq!(forward(TableIter::new(table, Space::Clears)).unwrap().len(), 1);
 }
 
-/// What the fixture holds: every kind and every optional field.
+/// Returns the rows of the fixture, which cover every kind and every optional field.
 fn fixture_rows() -> Vec<Row> {
     let mut rows = many(60);
     rows[1].1.kind = Kind::Tombstone;

@@ -1,4 +1,4 @@
-//! What is read ahead is known from then on, and never instead of something newer.
+//! Tests that warming caches keys, and never caches a stale value.
 
 use super::*;
 use crate::batch::{Attributes, Batch};
@@ -35,7 +35,7 @@ fn version(tree: &Tree, key: u32) -> Option<u64> {
     })
 }
 
-/// How often blocks were looked up: a row needs none.
+/// Returns the number of block cache lookups. A hit in the hot rows needs none.
 fn lookups(store: &Store) -> u64 {
     let stats = store.stats();
     stats.cache_hits + stats.cache_misses
@@ -45,7 +45,7 @@ fn work(store: &Store) {
     while store.run_background().unwrap() {}
 }
 
-/// A store of which a part was read. Answers how many lookups of blocks it takes to read the rest.
+/// Reads a part of a store, then returns the number of block lookups needed to read the rest.
 fn lookups_of_the_rest(memory_bytes: u64) -> u64 {
     let (_dir, store, tree) = store(memory_bytes);
     put(&store, &tree, 0..KEYS, 1);
@@ -62,13 +62,14 @@ fn lookups_of_the_rest(memory_bytes: u64) -> u64 {
 
 #[test]
 fn a_store_that_fits_is_read_ahead() {
-    // Other keys may share a line of the index with more than it has places for.
+    // Some lookups remain, because more keys may map to an index line than it has slots.
     let (warmed, too_large) = (lookups_of_the_rest(16 << 20), lookups_of_the_rest(1 << 20));
     assert!(warmed < u64::from(KEYS) / 50, "{warmed} lookups");
     assert!(too_large > u64::from(KEYS) / 2, "{too_large} lookups of what has no place");
 }
 
-/// Whether a write is seen that came between the reading of its key and the keeping. `begin` runs before it is kept.
+/// Returns whether a write is visible that occurred between warming's read of the key and its insertion.
+/// `begin` runs before the insertion.
 fn a_write_meanwhile_is_seen(begin: impl FnOnce()) -> bool {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..10, 1);
@@ -86,7 +87,7 @@ fn a_write_meanwhile_is_seen(begin: impl FnOnce()) -> bool {
     let before = lookups(&store);
     assert_eq!(version(&tree, 4), Some(1));
     assert_eq!(lookups(&store), before, "what was not written is a row");
-    // A flush replaces what the scan looks at.
+    // A flush replaces the sources of the scan.
     store.flush().unwrap();
     assert!(!walk.keep(&portion));
     [version(&tree, 3), version(&tree, 13)] == [Some(2); 2]
@@ -97,7 +98,7 @@ fn what_was_written_meanwhile_is_not_kept() {
     assert!(a_write_meanwhile_is_seen(|| {}));
 }
 
-/// The same with the two at any points of each other.
+/// Races a writer against warming, in arbitrary interleavings.
 #[test]
 fn a_writer_sees_its_writes_while_their_keys_are_read_ahead() {
     let (_dir, store, tree) = store(16 << 20);
@@ -132,7 +133,8 @@ fn broken_rules_are_caught() {
     mutate(None);
 }
 
-/// Regression: each pop looked up the version of its collection as a reader does, so a store that only popped was warmed again and again.
+/// Regression test: each pop looked up the version of its collection as a reader does, so a store that only
+/// popped was warmed repeatedly.
 #[test]
 fn versions_that_writers_look_up_are_no_reason_to_warm() {
     let (_dir, store, tree) = store(16 << 20);
@@ -150,13 +152,14 @@ fn versions_that_writers_look_up_are_no_reason_to_warm() {
     assert!(lookups(&store) - before > u64::from(KEYS) / 2);
 }
 
-// A queue that was drained had the whole store read ahead, again and again: each pop counted as a read that no row had answered.
+// Regression test: draining a queue warmed the whole store repeatedly, because each pop counted as a row
+// miss.
 #[test]
 fn what_writers_ask_for_is_no_reason_to_read_ahead() {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..KEYS, 1);
     store.flush().unwrap();
-    // A scan brings the blocks into the cache, and keeps no rows.
+    // A scan loads the blocks into the cache, but caches no rows.
     let mut scan = tree.scan(.., &View::newest(), crate::Direction::Forward, ScanLimit::NONE).unwrap();
     scan.visit(u64::MAX, &mut |_, _| ControlFlow::Continue(())).unwrap();
     for key in 0..KEYS / 2 {

@@ -1,4 +1,4 @@
-//! Writers that must know that a write will be taken before they commit themselves to it.
+//! Tests of admission for writers that must know that a write will be accepted before they commit to it.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 const MEMORY_BYTES: u64 = 4 << 20;
-/// A quarter of it.
+/// The write buffers take a quarter of the memory.
 const WRITE_BUFFERS_BYTES: u64 = MEMORY_BYTES / 4;
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ fn is_busy<T>(answer: &Result<T, Error>) -> bool {
     matches!(answer, Err(Error::Busy { .. }))
 }
 
-/// Writes until the store refuses because its memory is full; the next version.
+/// Writes until the write buffers are full. Returns the next version.
 fn fill(store: &Store, tree: &Tree, clock: &Hand) -> u64 {
     let mut version = 1;
     while store.stats().memtable_bytes < WRITE_BUFFERS_BYTES {
@@ -115,8 +115,8 @@ fn the_log_accepts_writers_that_cannot_retry() {
     assert_eq!(store.synced(), 149);
 }
 
-/// Other replicas have it already, which may have more memory: refused for its size it could never
-/// be had here.
+/// Other replicas, which may have more memory, already have the write. If it were rejected for its size, this
+/// replica could never get it.
 #[test]
 fn an_admitted_write_may_be_larger_than_all_of_the_memory() {
     let (fs, clock) = (SimFs::new(5), Arc::default());

@@ -1,4 +1,5 @@
-//! A check and an opening judge every folder alike, and salvage brings over what is whole: each file is removed, cut and damaged in turn.
+//! Tests that checking and opening a store agree on whether it is damaged, and that salvage copies the intact
+//! data. Each file is removed, truncated and corrupted in turn.
 
 use crate::damage::{STORE, content, open, parts, places, read_all, settings, small_store, write};
 use kvorum_engine::fs::sim::SimFs;
@@ -8,12 +9,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What came of a damaged store.
+/// The outcome for a damaged store.
 struct Judged {
-    /// Whether an opening and a look at everything found nothing.
+    /// Whether opening and reading the whole store found no damage.
     serves: bool,
     salvaged: Option<Salvaged>,
-    /// How many of the expected lines were saved.
+    /// The number of expected lines that were salvaged.
     kept: usize,
 }
 
@@ -21,7 +22,7 @@ fn check(fs: &SimFs) -> Result<Checked> {
     kvorum_engine::check(STORE, &settings(), &parts(fs))
 }
 
-/// Opens, checks and salvages copies of a damaged store, and holds all three against each other.
+/// Opens, checks and salvages copies of a damaged store, and verifies that the three results are consistent.
 fn judge(fs: &SimFs, expected: &[String], what: &str) -> Judged {
     let read = read_all(&fs.copy());
     let serves = read.is_ok();
@@ -51,7 +52,8 @@ fn named(path: &Path, part: &str) -> bool {
     path.to_string_lossy().contains(part)
 }
 
-/// `check` found nothing wrong where the server refused (no log, no `CURRENT`), and salvage then left an empty store; of a missing blob file it gave up.
+/// Regression test: `check` found nothing wrong with stores that the server refused to open (no log, no
+/// `CURRENT`), and salvage then produced an empty store. Salvage also failed on a missing blob file.
 #[test]
 fn each_missing_file_is_judged_alike_and_the_rest_is_saved() {
     let fs = small_store();
@@ -90,9 +92,9 @@ fn each_file_cut_short_is_judged_alike() {
     }
 }
 
-/// The manifest as earlier programs wrote it: its first edit, the whole state, once.
+/// Rewrites the manifest as earlier releases wrote it, with only one copy of its first edit.
 fn with_single_state(fs: &SimFs) -> PathBuf {
-    // A new manifest begins with all that the edits of the one before amount to.
+    // Reopening writes a new manifest whose first edit is the whole state.
     open(fs).and_then(|store| store.close()).expect("it opens and closes");
     let files = fs.files();
     let (path, _) = files.iter().find(|(path, _)| named(path, "MANIFEST")).expect("there is one");
@@ -107,7 +109,8 @@ fn with_single_state(fs: &SimFs) -> PathBuf {
     path.clone()
 }
 
-/// One wrong byte in the manifest: with copies it does no harm. In one of an earlier program it keeps the store from being opened; salvage gave up, too.
+/// One wrong byte in the manifest is harmless if edits have copies. In a manifest of an earlier release it
+/// keeps the store from opening, but salvage must still work.
 #[test]
 fn a_wrong_byte_in_the_manifest_costs_nothing_or_little() {
     let fs = small_store();
@@ -132,9 +135,10 @@ fn a_wrong_byte_in_the_manifest_costs_nothing_or_little() {
     assert!(refused > 50 && whole * 3 > refused, "{refused} refused, of {whole} everything was saved");
 }
 
-/// The end of the log is lost, marker and all, as when a device loses a sector. Nothing in the log
-/// distinguishes it from what a crash leaves: after a clean shutdown acknowledged writes were
-/// dropped silently.
+/// Destroys the end of the log, including the marker, as when a device loses a sector. The log by itself
+/// cannot distinguish this from a crash.
+///
+/// Regression test: after a clean shutdown, acknowledged writes were dropped silently.
 #[test]
 fn a_lost_end_of_the_log_is_damage_after_a_clean_shutdown_and_told_after_a_crash() {
     for closed in [true, false] {
@@ -166,14 +170,14 @@ fn a_lost_end_of_the_log_is_damage_after_a_clean_shutdown_and_told_after_a_crash
             Ok(store) => {
                 assert!(!closed && store.visible() < before);
                 assert!(checked.is_clean() && checked.torn_bytes >= 40, "{checked:?}");
-                // As many as can still be counted.
+                // Only some of the lost operations may still be countable.
                 assert!(checked.torn_operations <= before - store.visible());
             }
         }
     }
 }
 
-/// A device that was mounted to be read only, but for the folder in which salvage puts what it saves.
+/// A file system that is read-only, except for the target directory of the salvage.
 struct ReadOnly(SimFs);
 
 impl ReadOnly {
@@ -228,7 +232,7 @@ impl Fs for ReadOnly {
     }
 }
 
-/// Both took the store's lock by opening its file for writing.
+/// Regression test: check and salvage took the store's lock by opening its file for writing.
 #[test]
 fn a_store_on_a_read_only_device_is_checked_and_salvaged() {
     let fs = small_store();

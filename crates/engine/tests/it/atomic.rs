@@ -1,4 +1,4 @@
-//! A batch over several trees is seen whole or not at all, by readers that look while it is written.
+//! Tests that concurrent readers see a batch over several trees atomically.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -6,11 +6,11 @@ use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Store, SystemCl
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Operations between those that the readers compare: time to look.
+/// The number of operations between the two that the readers compare, which widens the window for a race.
 const BETWEEN: u64 = 50;
 
-/// Writes so many batches while another thread reads; whether half a batch was seen. `begin` runs
-/// on the writing thread.
+/// Writes `batches` batches while another thread reads. Returns whether a partial batch was seen. `begin`
+/// runs on the writing thread.
 pub(crate) fn half_a_batch_is_seen(batches: u64, begin: impl FnOnce() + Send) -> bool {
     let parts = Parts::new(Arc::new(SimFs::new(1)), Arc::new(SystemClock::new()));
     let mut settings = server_settings();
@@ -60,7 +60,8 @@ fn no_reader_sees_half_a_batch() {
     assert!(!half_a_batch_is_seen(3000, || {}));
 }
 
-/// A key's version never goes back for a reader, however flushes, compactions and the caches of answers lie.
+/// The version that a reader sees for a key never decreases, regardless of flushes, compactions and cached
+/// rows.
 #[test]
 fn no_reader_sees_a_version_go_back() {
     use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, TreeSettings, View};

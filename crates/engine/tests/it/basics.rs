@@ -1,4 +1,4 @@
-//! What a first user of the library tries.
+//! Tests of the basic operations of the library.
 
 use crate::settings::server_settings;
 use kvorum_engine::{

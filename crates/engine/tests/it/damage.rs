@@ -1,4 +1,4 @@
-//! Any byte that changes on the device is found or harmless: the bytes of every file of a small store, one after the other.
+//! Tests that corrupting any byte of any file of a small store is either detected or harmless.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -31,7 +31,7 @@ pub(crate) fn open(fs: &SimFs) -> Result<Store> {
     Store::open(STORE, settings(), parts(fs))
 }
 
-/// A store with tables, blobs and a log that all hold something.
+/// Returns a store that has data in tables, blob files and the log.
 pub(crate) fn small_store() -> SimFs {
     let fs = SimFs::new(7);
     let store = open(&fs).expect("a new store");
@@ -64,7 +64,7 @@ pub(crate) fn write(store: &Store, one: &Tree, other: &Tree, version: u64) {
     store.write(batch, Durability::Synced).expect("taken").wait().expect("synced");
 }
 
-/// All that a store answers, as text.
+/// Returns the contents of a store as lines of text.
 pub(crate) fn content(store: &Store) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for name in store.tree_names() {
@@ -88,7 +88,7 @@ pub(crate) fn content(store: &Store) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// Opens, reads and verifies.
+/// Opens, reads and verifies the store.
 pub(crate) fn read_all(fs: &SimFs) -> Result<Vec<String>> {
     let store = open(fs)?;
     let content = content(&store)?;
@@ -98,7 +98,7 @@ pub(crate) fn read_all(fs: &SimFs) -> Result<Vec<String>> {
     }
 }
 
-/// The bytes that are tried: all that are not in a long row of zeros, and some of those.
+/// Returns the offsets to corrupt: all that are outside long runs of zeros, and a few within them.
 pub(crate) fn places(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let used = |at: usize| {
         let near = &bytes[at.saturating_sub(40)..(at + 40).min(bytes.len())];
@@ -175,8 +175,8 @@ fn a_file_cut_short_is_found() {
     }
 }
 
-/// After a crash a truncated segment looked like a log that ends early. The store opened without the
-/// acknowledged writes, and its replica could then overwrite those of the others.
+/// Regression test: after a crash, a truncated segment looked like a log that ends early. The store opened
+/// without the acknowledged writes, and its replica could then overwrite those of the others.
 #[test]
 fn a_log_that_was_truncated_after_a_crash_is_damage() {
     let fs = SimFs::new(7);
@@ -259,7 +259,7 @@ fn check_finds_what_reading_everything_finds_and_salvage_saves_the_rest() {
     );
 }
 
-/// The small store, opened after one bit of the largest file in `folder` was flipped.
+/// Opens the small store after flipping one bit of the largest file in `folder`.
 fn with_a_flipped_bit(folder: &str) -> Store {
     let fs = small_store();
     let files = fs.files().into_iter().filter(|(path, _)| path.starts_with(Path::new(STORE).join(folder)));
@@ -268,7 +268,7 @@ fn with_a_flipped_bit(folder: &str) -> Store {
     open(&fs).expect("it opens")
 }
 
-/// Damage was found only by the read of a client, and was then forgotten.
+/// Regression test: damage was found only by a client's read, and was then forgotten.
 #[test]
 fn a_scrub_finds_damage_that_no_read_has_met() {
     let sound = open(&small_store()).expect("it opens");
@@ -283,7 +283,7 @@ fn a_scrub_finds_damage_that_no_read_has_met() {
     }
 }
 
-/// An export computed new checksums of the damaged bytes, so a new replica accepted them.
+/// Regression test: an export computed new checksums of the damaged bytes, so a new replica accepted them.
 #[test]
 fn a_damaged_file_is_not_exported() {
     for folder in ["tables", "blobs"] {

@@ -1,5 +1,5 @@
-//! Changes of the file set on a device that fails at one operation, each in turn: whatever the change answered, what an edit may name is there, and
-//! nothing acknowledged is lost.
+//! Changes the file set while each device operation fails in turn. Whatever the change returns, all files
+//! that an edit may refer to must exist, and no acknowledged write may be lost.
 
 use crate::damage::parts;
 use crate::settings::server_settings;
@@ -37,7 +37,7 @@ fn put(store: &Store, tree: &Tree, version: u64) -> Result<()> {
     store.write(&batch, Durability::Synced)?.wait()
 }
 
-/// The version that is at the key of each version up to the last one.
+/// Returns the version found at the key of each version up to `last`.
 fn versions(store: &Store, name: &str, last: u64) -> Vec<u64> {
     let Some(tree) = store.find_tree(name) else { return Vec::new() };
     let read = |key: String| tree.get(key.as_bytes(), &View::newest()).expect("readable");
@@ -46,7 +46,8 @@ fn versions(store: &Store, name: &str, last: u64) -> Vec<u64> {
         .collect()
 }
 
-/// A store with two tables in a tree, a third one's worth in memory, a raised floor, and the files of another tree beside it.
+/// Prepares a store with a tree that has two tables and a third table's worth of unflushed data, and the
+/// exported files of another tree.
 fn prepared(retention: WalRetention, seed: u64) -> (SimFs, Vec<PathBuf>) {
     let fs = SimFs::new(seed);
     let store = Store::open("/store", settings(retention), parts(&fs)).expect("a new store");
@@ -64,7 +65,7 @@ fn prepared(retention: WalRetention, seed: u64) -> (SimFs, Vec<PathBuf>) {
     (fs, exported.files.into_iter().map(|(path, _)| path).collect())
 }
 
-/// What went well, one after the other, of all that edits the file set.
+/// Whether all operations that edit the file set succeeded, and whether the ingestion did.
 #[derive(Debug)]
 struct Told {
     all: bool,
@@ -119,24 +120,23 @@ fn fails_once_at_each_operation(retention: WalRetention) {
     }
 }
 
-/// Ingested files were removed when the manifest's edit failed. The edit could still be in the
+/// Regression test: ingested files were removed when the manifest edit failed. The edit could still be in the
 /// manifest, and then the store did not open.
 #[test]
 fn what_an_edit_names_outlives_its_failure() {
     fails_once_at_each_operation(WalRetention::Freed);
 }
 
-/// After some edits the names of the trees are written to the log again. If that failed, the edit
-/// was taken for failed too, and a flush or compaction removed tables that were already durable and
-/// visible.
+/// Regression test: some edits also rewrite the tree names next to the log. If that failed, the edit was
+/// treated as failed too, and a flush or compaction removed tables that were already durable and visible.
 #[test]
 fn what_an_edit_names_outlives_its_failure_beside_a_log_that_is_kept() {
     fails_once_at_each_operation(WalRetention::All);
 }
 
-/// An opening removed the files that the manifest's last edit had removed. The sync of this edit
-/// had failed before the process was killed, so a power failure brought back the state before it,
-/// which names these files: the store did not open any more.
+/// Regression test: opening the store deleted the files that the last manifest edit had removed. That edit's
+/// sync had failed before the process was killed, so a power failure restored the previous state, which
+/// refers to these files. The store could not be opened again.
 #[test]
 fn files_stay_until_the_edit_that_removes_them_is_durable() {
     let open = |fs: &SimFs| Store::open("/store", settings(WalRetention::Freed), parts(fs));
@@ -145,7 +145,7 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
         let store = open(&fs).expect("a closed store");
         let tree = store.find_tree("t").expect("it was made durable");
         let mut batch = Batch::new();
-        // Its table overlaps all others.
+        // The resulting table overlaps all others.
         for key in ["k1", "k9"] {
             batch.put(&tree, key.as_bytes(), 10, b"newer", Attributes::default());
         }
@@ -160,7 +160,7 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
         let fs = fs.after_kill();
         fs.inject(Fault::once(Operation::Create, "MANIFEST"));
         assert!(open(&fs).is_err(), "it comes as far as the new manifest");
-        // What the system does by itself sooner or later.
+        // The operating system eventually does this by itself.
         fs.sync_dir(Path::new("/store/tables")).expect("durable names");
         let store = open(&fs.after_power_loss()).expect("nothing is missing");
         assert_eq!(versions(&store, "t", 9), [10, 2, 3, 4, 5, 6, 7, 8, 10]);

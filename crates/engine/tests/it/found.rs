@@ -6,7 +6,8 @@ use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Result, Store, 
 use std::path::Path;
 use std::sync::Arc;
 
-/// Ends of the power that are tried for each case: which names and bytes survive is a matter of luck.
+/// The number of power failures that are tried for each case, because it is random which names and bytes
+/// survive.
 const LUCK: u64 = 12;
 
 fn open(fs: &SimFs, path: &str) -> Result<Store> {
@@ -33,9 +34,11 @@ fn version(store: &Store) -> Option<u64> {
     try_version(store).expect("readable")
 }
 
-/// The first life is killed in the middle of each of its operations; what the second one promises must outlive the power.
-/// A killed process had created the folders of the store and its log, but their names were not
-/// durable. The next process found them and did not sync their parents, so a power failure took the
+/// Kills the first process during each of its operations, and checks that the writes of the second survive a
+/// power failure.
+///
+/// Regression test: a killed process had created the directories of the store and its log, but their entries
+/// were not durable. The next process found them and did not sync their parents, so a power failure lost the
 /// whole store.
 #[test]
 fn a_killed_life_leaves_nothing_that_the_next_one_takes_for_durable() {
@@ -59,9 +62,10 @@ fn a_killed_life_leaves_nothing_that_the_next_one_takes_for_durable() {
     }
 }
 
-/// The folders above the store, too, are durable before anything is promised.
-/// Only the name of the store's own folder was made durable. If its parent had been created as
-/// well, a power failure took everything.
+/// Checks that new ancestors of the store's directory are durable before any write is acknowledged.
+///
+/// Regression test: only the entry of the store's own directory was synced. If its parent was new as well, a
+/// power failure lost everything.
 #[test]
 fn folders_made_on_the_way_are_durable() {
     for luck in 0..LUCK {
@@ -72,9 +76,10 @@ fn folders_made_on_the_way_are_durable() {
     }
 }
 
-/// A sync fails, the process is killed; what it wrote is still in the page cache, and not durable.
-/// The next segment named such a header as its predecessor without making it durable, so a power
-/// failure broke the chain of the log.
+/// A sync fails and the process is killed, so its writes are in the page cache but not durable.
+///
+/// Regression test: the next segment linked to such a header without making it durable, so a power failure
+/// broke the chain of log segments.
 #[test]
 fn what_a_failed_sync_left_is_made_durable_before_anything_rests_on_it() {
     for skip in 0..12 {
@@ -96,10 +101,12 @@ fn what_a_failed_sync_left_is_made_durable_before_anything_rests_on_it() {
     }
 }
 
-/// Any one read of an opening goes to the wrong place: that is an error or nothing, and leaves nothing behind.
-/// A manifest that was misread once passed for a torn one, and tables of the edits behind it were
-/// removed as orphans. Recovery also wrote the unconfirmed end of the log back as it had read it,
-/// which made the misread permanent.
+/// Misdirects each read during opening in turn. That must cause an error or be harmless, and must leave no
+/// lasting damage.
+///
+/// Regression test: a misread manifest was taken for a torn one, and the tables of the later edits were
+/// removed as orphans. Recovery also rewrote the unconfirmed end of the log as it had read it, which made the
+/// misread permanent.
 #[test]
 fn one_misread_is_no_damage_for_good() {
     let fs = SimFs::new(3);
@@ -128,7 +135,7 @@ fn one_misread_is_no_damage_for_good() {
     assert!(noticed > 3, "{noticed}");
 }
 
-/// An old manifest that could not be removed made the edit count as failed, though the edit was
+/// Regression test: a failure to remove an old manifest made the edit count as failed, although it was
 /// durable.
 #[test]
 fn an_old_manifest_that_stays_is_no_failure() {

@@ -56,7 +56,7 @@ impl Run {
         self.store.tree(&format!("n{}", self.generation), TreeSettings::with_history()).expect("a tree")
     }
 
-    /// A version from `low` up to the last one.
+    /// Returns a random version from `low` up to the last one.
     fn version_from(&mut self, low: u64) -> u64 {
         low + self.dice.below(self.last_version - low + 1)
     }
@@ -125,7 +125,7 @@ impl Run {
         (key, (below(5) > 0).then(|| (0..length).map(|_| below(u8::MAX)).collect()))
     }
 
-    /// Takes back all entries of one version, as a replica does with a cancelled write.
+    /// Retracts all entries of one version, as a replica does with a cancelled write.
     fn retract(&mut self) {
         if self.floor == self.last_version {
             return;
@@ -152,7 +152,8 @@ impl Run {
         self.set_floors();
     }
 
-    /// Versions of the key below this one may have been purged. A marker may remove itself, too.
+    /// Returns the version below which entries of the key may have been purged. A marker may remove itself,
+    /// too.
     fn purged_below(&self, key: &[u8]) -> u64 {
         let markers = self.entries.get(&[PURGE.marker, key[1]][..]);
         let acting = markers.and_then(|versions| versions.range(..=self.floor).next_back());
@@ -187,7 +188,7 @@ impl Run {
     }
 }
 
-/// Whether every read of a seed agrees with the model.
+/// Returns whether every read of a seed agrees with the model.
 pub(crate) fn holds(seed: u64) -> bool {
     catch_unwind(AssertUnwindSafe(|| {
         let mut run = Run::new(seed);

@@ -1,4 +1,4 @@
-//! What happens at the edges: a failing device, a full one, too much at once, many small trees.
+//! Tests of edge cases: a failing device, a full device, oversized writes, and many small trees.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
@@ -167,7 +167,7 @@ fn many_trees_written_once_cost_little() {
         put(&store, tree, "k", 1, b"once", Durability::Written).expect("written");
     }
     assert!(store.stats().memtable_bytes <= 256 * (4 << 10), "{} bytes", store.stats().memtable_bytes);
-    // One busy tree must not let the others hold the log for ever.
+    // With one busy tree, the idle ones must not pin the log forever.
     for i in 0..40_000_u64 {
         let mut batch = Batch::new();
         batch.put(&trees[0], &(i % 500).to_be_bytes(), i + 2, &[3; 400], Attributes::default());

@@ -1,4 +1,4 @@
-//! The engine from outside, one module for each scenario.
+//! Integration tests of the engine, with one module for each scenario.
 
 mod admission;
 mod agreement;

@@ -1,5 +1,5 @@
-//! The engine against a plain list of everything that was ever written, with all that may happen in between. Whatever view is taken, both
-//! must answer alike, point by point and in ranges of both directions.
+//! Compares the engine with a plain list of all writes, under random flushes, compactions and restarts. For
+//! every view, both must return the same results for point lookups and for ranges in both directions.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const KEYS: u8 = 5;
 const VERSIONS: u64 = 12;
-/// Times at which values expire.
+/// The upper bound of expiry times.
 const TIMES: u64 = 100;
 
 #[derive(Debug, Clone)]
@@ -39,9 +39,10 @@ enum Step {
     Snapshot,
     DropSnapshot(usize),
     Floor(u64),
-    /// Tombstones and clears up to here may go: whether a key was deleted or never was is then the same.
+    /// Allows tombstones and clears up to this version to be dropped, which makes deleted keys
+    /// indistinguishable from missing ones.
     TombstoneFloor(u64),
-    /// What expired up to here is deleted, sooner or later.
+    /// Allows entries that expired by this time to be deleted eventually.
     ExpiryFloor(usize, u64),
     Check {
         at: u64,
@@ -93,11 +94,11 @@ struct Model {
     expiry_floors: [u64; NAMES.len()],
 }
 
-/// Version and value; nothing for a key that is deleted or never was.
+/// A version and value, or `None` for a deleted or missing key.
 type Answer = Option<(u64, Vec<u8>)>;
 
 fn value_of(x: u8) -> Vec<u8> {
-    // Some values are long, so that blocks end within a key.
+    // Some values are long, so that the entries of a key span blocks.
     vec![x; if x.is_multiple_of(16) { 700 } else { usize::from(x % 16) }]
 }
 
@@ -118,7 +119,7 @@ impl Model {
     fn get(&self, tree: usize, key: u8, at: u64, upto: u64, hidden: &[u64]) -> Answer {
         let sees =
             |version: u64, sequence: u64| version <= at && sequence <= upto && !hidden.contains(&version);
-        // By version the last operation counts: a value, a deletion, or nothing at all.
+        // For each version the last operation wins: a value, a deletion, or a retract that leaves nothing.
         let mut versions: BTreeMap<u64, (&Done, Option<Vec<u8>>, bool)> = BTreeMap::new();
         let mut clears: BTreeMap<u64, &Done> = BTreeMap::new();
         for done in &self.trees[tree] {
@@ -156,7 +157,7 @@ impl Model {
     }
 }
 
-/// As it can be written to the tree.
+/// Adapts a write to the operations that the tree supports.
 fn possible(tree: usize, write: &Write) -> Write {
     match *write {
         Write::Retract(key, version) if tree == NEWEST => Write::Delete(key, version),
@@ -173,7 +174,7 @@ struct Run {
 }
 
 const NAMES: [&str; 3] = ["one", "two", "newest"];
-/// The tree without history: only its newest state is asked for, and nothing is taken back in it.
+/// The index of the tree without history. Only its newest state is read, and nothing is retracted in it.
 const NEWEST: usize = 2;
 
 impl Run {
@@ -193,7 +194,7 @@ impl Run {
         settings.background_threads = false;
         settings.wal_segment_bytes = 1 << 16;
         settings.block_bytes = 256;
-        // So small that a few tables of level 0 are reason enough to compact.
+        // This is small enough that a few tables in level 0 trigger a compaction.
         settings.write_buffer_bytes = Some(8 << 10);
         let parts = Parts::new(Arc::new(self.fs.clone()), Arc::new(SystemClock::new()));
         self.store = Some(Store::open("/store", settings, parts).expect("the store opens"));
@@ -276,7 +277,7 @@ impl Run {
         for index in 0..NAMES.len() {
             let (at, hidden) = if index == NEWEST { (u64::MAX, &[][..]) } else { (at, hidden) };
             let (tree, floor) = (self.tree(index), self.model.floors[index]);
-            // What lies at or below the floor can't be pending any more.
+            // Versions at or below the floor can no longer be pending.
             let hidden: Vec<u64> = hidden.iter().copied().filter(|v| *v > floor).collect();
             let views = std::iter::once(None).chain(self.snapshots.iter().map(Some));
             for snapshot in views {
@@ -294,7 +295,8 @@ impl Run {
         }
     }
 
-    /// Whether it is a value that has not expired: one that has may be there still, or be a tombstone by now.
+    /// Returns whether `found` is an unexpired value. An expired one may still exist or may already be a
+    /// tombstone.
     fn lives(&self, tree: usize, found: &Found) -> bool {
         found.is_value() && found.expires_at.is_none_or(|at| at > self.model.expiry_floors[tree])
     }
@@ -357,11 +359,12 @@ impl Run {
     }
 }
 
-/// A key that is there, with its version and value.
+/// A visible key with its version and value.
 type Row = (Vec<u8>, u64, Vec<u8>);
 
 impl Run {
-    /// Scans with small limits answer the same, those of memory alone as far as that holds it.
+    /// Checks that scans with small limits return the same rows, and that memory-only scans return a prefix
+    /// of them.
     fn check_scans(
         &self,
         index: usize,
@@ -391,7 +394,7 @@ impl Run {
                 if self.lives(index, &found) {
                     rows.push((key.to_vec(), found.version, found.value.to_vec()));
                 }
-                // It goes on where it has stopped.
+                // Stop now and then, to check that the scan resumes at the right key.
                 if rows.len() % 3 == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             match end.expect("readable") {
@@ -407,7 +410,7 @@ impl Run {
     }
 }
 
-/// How many runs: `PROPTEST_CASES` for more.
+/// Returns the number of test cases, which `PROPTEST_CASES` overrides.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(64)
 }
@@ -415,8 +418,8 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
-    /// Of two notes of one version, in two tables of one level, the older one could be read:
-    /// neither the tables' sequences nor their position shows which is newer.
+    /// Also a regression test: with two notes of one version in two tables of one level, the older one could
+    /// be returned. Neither the tables' sequences nor their positions show which is newer.
     #[test]
     fn every_view_answers_as_the_list_of_all_writes_does(steps in prop::collection::vec(a_step(), 1..100)) {
         let mut run = Run::new();

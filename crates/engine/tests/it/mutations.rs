@@ -1,4 +1,4 @@
-//! The tests bite: each injected bug is caught within a bounded number of seeds.
+//! Checks that the tests catch each injected bug within a bounded number of seeds.
 
 use crate::atomic::half_a_batch_is_seen;
 use crate::crash::holds;
@@ -7,10 +7,10 @@ use kvorum_engine::{Mutation, mutate};
 
 /// Seeds within which the crash test must catch a bug.
 const SEEDS: u64 = 2000;
-/// Batches within which a reader must see half of one.
+/// The number of batches within which a reader must see a partial batch.
 const BATCHES: u64 = 100_000;
 
-/// The first seed with which the crash test catches the bug.
+/// Returns the first seed with which the crash test catches the bug.
 fn caught_at(bug: Mutation) -> Option<u64> {
     mutate(Some(bug));
     let caught = (0..SEEDS).find(|&seed| !holds(seed));
@@ -25,7 +25,7 @@ fn must_be_caught(bugs: &[Mutation]) {
     assert!(missed.is_empty(), "not caught within {SEEDS} seeds: {missed:?}");
 }
 
-/// Without `SegmentLeftUnsynced`: the log's own crash test catches it, whose segments are smaller.
+/// `SegmentLeftUnsynced` is omitted. It is caught by the log's own crash test, which has smaller segments.
 #[test]
 fn bugs_of_the_log_are_caught() {
     must_be_caught(&[

@@ -25,7 +25,7 @@ fn tree(store: &Store, name: &str) -> Tree {
     store.tree(name, TreeSettings::with_history()).expect("a tree")
 }
 
-/// Writes a table of its own.
+/// Writes a batch and flushes it into its own table.
 fn flush(store: &Store, fill: impl FnOnce(&mut Batch)) {
     let mut batch = Batch::new();
     fill(&mut batch);
@@ -33,7 +33,7 @@ fn flush(store: &Store, fill: impl FnOnce(&mut Batch)) {
     store.flush().expect("flushed");
 }
 
-/// The value of a key according to a lookup, which a scan must confirm.
+/// Looks up the value of a key, and checks that a scan agrees.
 fn read(tree: &Tree, key: &[u8]) -> Option<Vec<u8>> {
     let view = View::newest();
     let found = tree.get(key, &view).expect("readable").filter(|found| found.is_value());

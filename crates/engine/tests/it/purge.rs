@@ -1,4 +1,5 @@
-//! Purge markers from outside: what they cover goes, with whatever else happens to a store, and nothing else does.
+//! Tests of purge markers through the public API: covered entries are removed, whatever else happens to the
+//! store, and no others are.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -37,12 +38,12 @@ fn write(store: &Store, fill: impl FnOnce(&mut Batch)) {
     store.write(&batch, Durability::Synced).expect("taken").wait().expect("synced");
 }
 
-/// The key of an element of a collection.
+/// Returns the key of an element of a collection.
 fn element(collection: u8, at: u32) -> Vec<u8> {
     [&[PURGE.covered, collection][..], &at.to_be_bytes()].concat()
 }
 
-/// Writes a collection, whole at one version.
+/// Writes a whole collection at one version.
 fn fill(store: &Store, tree: &Tree, collection: u8, version: u64) {
     write(store, |batch| {
         for at in 0..ELEMENTS {
@@ -61,7 +62,7 @@ fn purge(store: &Store, tree: &Tree, collection: u8, version: u64) {
     store.flush().expect("flushed");
 }
 
-/// How many keys of a tree begin so.
+/// Returns the number of keys with this prefix.
 fn count(tree: &Tree, prefix: &[u8]) -> usize {
     tree.prefix(prefix, &View::newest(), Direction::Forward).expect("readable").count()
 }
@@ -70,7 +71,8 @@ fn collection(tree: &Tree, collection: u8) -> usize {
     count(tree, &[PURGE.covered, collection])
 }
 
-/// No reader is below this version any more, and no other copy needs deletions up to it.
+/// Raises both floors to `version` and compacts. No reader is below it, and no other replica needs deletions
+/// up to it.
 fn forget(store: &Store, tree: &Tree, version: u64) {
     tree.set_floor(version).expect("raised");
     tree.set_tombstone_floor(version).expect("raised");
@@ -90,11 +92,11 @@ fn a_purged_collection_goes_with_its_marker_and_others_stay() {
     store.compact().expect("compacted");
     assert_eq!([1, 2, 3].map(|at| collection(&tree, at)), [2000, 0, 2000]);
     assert_eq!(count(&tree, &[PURGE.marker]), 1, "another copy of the tree may need it");
-    // It goes with the next rewriting of its table.
+    // The marker is dropped when its table is next rewritten.
     fill(&store, &tree, 3, 11);
     forget(&store, &tree, 11);
     assert_eq!(count(&tree, &[PURGE.marker]), 0);
-    // Who lacks the marker keeps the elements: it must take everything anew.
+    // A replica that lacks the marker would keep the elements, so it needs a full copy.
     assert!(matches!(tree.delta(9, &View::newest()), Err(Error::HistoryGone { .. })));
     drop((store, tree));
     let store = open(&fs, "/store");
@@ -102,7 +104,7 @@ fn a_purged_collection_goes_with_its_marker_and_others_stay() {
     assert_eq!([1, 2, 3].map(|at| collection(&tree, at)), [2000, 0, 2000]);
 }
 
-/// A `DEL` of a large collection gives the space back without reading it.
+/// A `DEL` of a large collection frees its space without reading it.
 #[test]
 fn tables_that_hold_nothing_else_go_unread() {
     let store = open(&SimFs::new(1), "/store");
@@ -125,7 +127,7 @@ fn what_came_with_the_marker_or_later_stays() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
-    // A list that is trimmed to nothing and appended to, at once: positions are used again.
+    // Trim a list to nothing and append to it in the same batch, which reuses positions.
     write(&store, |batch| {
         batch.put(&tree, &[PURGE.marker, 1], 10, &PurgeKeys::value(2000, None), Attributes::default());
         (0..5).for_each(|at| batch.put(&tree, &element(1, at), 10, b"new", Attributes::default()));
@@ -169,7 +171,8 @@ fn a_snapshot_holds_up_a_marker() {
     assert_eq!(tree.stats().entries, 0);
 }
 
-/// The switch: collections then only take space. And a tree of something else may use the same bytes.
+/// With the setting off, deleted collections just keep taking space. Trees with other names may use the same
+/// bytes for other purposes.
 #[test]
 fn without_the_setting_or_in_other_trees_markers_are_entries_like_others() {
     for (purge_keys, name) in [(None, "n0/s0"), (Some(PURGE), "hints")] {
@@ -192,7 +195,7 @@ fn hot_rows_show_no_marker_that_went_and_every_element_that_lives() {
     purge(&store, &tree, 1, 10);
     let ask = |key: &[u8]| {
         let ask = || tree.get(key, &View::newest()).expect("readable").map(|found| found.version);
-        // What is asked for again is kept.
+        // Repeated reads cache the result.
         assert_eq!((ask(), ask()), (ask(), ask()));
         ask()
     };
@@ -203,7 +206,8 @@ fn hot_rows_show_no_marker_that_went_and_every_element_that_lives() {
     assert_eq!((ask(&[PURGE.marker, 1]), ask(&element(1, 7)), ask(&element(1, 8))), (None, Some(12), None));
 }
 
-/// A marker that comes as files acts on what came with it, and the other store's markers say nothing here.
+/// An ingested marker applies to the data that was ingested with it. Which markers the source store had
+/// already applied is irrelevant here.
 #[test]
 fn shipped_files_bring_their_markers() {
     let fs = SimFs::new(1);

@@ -1,4 +1,4 @@
-//! A log that is kept whole is enough: the data folder may be lost.
+//! Tests that a store can be rebuilt from a fully retained log after its data directory is lost.
 
 use crate::damage::{content, parts, settings, write};
 use kvorum_engine::fs::Fs;
@@ -13,7 +13,7 @@ fn archived() -> Settings {
     settings
 }
 
-/// Two lives with flushes, a swap and a drop; what the store holds in the end.
+/// Runs a store twice, with flushes, a swap and a drop. Returns its final contents.
 fn live(fs: &SimFs) -> Vec<String> {
     for life in 0..2 {
         let store = Store::open("/store", archived(), parts(fs)).expect("the store opens");
@@ -45,8 +45,8 @@ fn live(fs: &SimFs) -> Vec<String> {
     Vec::new()
 }
 
-/// `kvorum check --rebuild` and `--salvage` reported no files and no log records, whatever they had
-/// read.
+/// Regression test: `kvorum check --rebuild` and `--salvage` reported no files and no log records, regardless
+/// of what they had read.
 #[test]
 fn a_lost_data_folder_is_rebuilt_from_the_log() {
     let fs = SimFs::new(3);

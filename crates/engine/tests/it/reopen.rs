@@ -1,4 +1,4 @@
-//! What a store holds is there again when it is opened again: from the log, from tables, from both.
+//! Tests that a store's contents survive reopening, whether they are in the log, in tables or in both.
 
 use crate::settings::server_settings;
 use kvorum_engine::{
@@ -156,7 +156,7 @@ fn an_unknown_format_is_refused() {
     assert!(error.to_string().contains("has format 3, this program reads 1 and 2"), "{error}");
 }
 
-/// A store that has never had a purge marker can still be opened by an earlier program.
+/// A store that has never had a purge marker can still be opened by an earlier release.
 #[test]
 fn a_store_keeps_its_format_until_it_is_raised() {
     let dir = tempfile::tempdir().expect("a folder");

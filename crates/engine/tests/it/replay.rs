@@ -1,4 +1,5 @@
-//! A log that holds more than the store may keep in memory when it opens: memtables are flushed while the rest of the log is still to come.
+//! Tests replaying a log that exceeds the store's memory, which flushes memtables before the rest of the log
+//! is read.
 
 use crate::damage::parts;
 use crate::settings::server_settings;
@@ -13,7 +14,8 @@ fn open(fs: &SimFs, write_buffer_bytes: u64) -> Store {
     Store::open("/store", settings, parts(fs)).expect("the store opens")
 }
 
-/// Whether a write that was taken back, far behind it in the log, shows what was before it also after a restart with less memory.
+/// Returns whether a retract that is far after its write in the log still restores the previous value after a
+/// restart with less memory.
 pub(crate) fn a_late_retract_counts() -> bool {
     let fs = SimFs::new(3);
     let store = open(&fs, 4 << 20);

@@ -1,5 +1,5 @@
-//! The hot rows of a store: an answer that was kept is never given when another one is due. Each rule is a function that says whether it holds,
-//! so that it can be shown to fail without what upholds it.
+//! Tests that a store never returns a stale hot row. Each rule is a function that returns whether it holds,
+//! so that the mutation tests can show that it fails when its mechanism is disabled.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
@@ -32,7 +32,7 @@ fn put(store: &Store, tree: &Tree, version: u64) {
     write(store, |batch| batch.put(tree, b"k", version, &version.to_le_bytes(), Attributes::default()));
 }
 
-/// The version of the key's value, asked for often enough that the answer is kept.
+/// Returns the version of the key's value, reading it often enough that it is cached.
 fn version(tree: &Tree, view: &View<'_>) -> Option<u64> {
     let ask = || tree.get(b"k", view).expect("readable").filter(Found::is_value);
     let first = ask();
@@ -111,7 +111,8 @@ pub(crate) fn earlier_states_are_as_they_were() -> bool {
     views.iter().all(|view| version(&tree, view) == Some(1)) && newest(&tree) == Some(2)
 }
 
-/// Whether the writer always sees what it wrote while others read the same key. `begin` runs on the writing thread.
+/// Returns whether the writer always sees its own writes while another thread reads the same key. `begin`
+/// runs on the writing thread.
 pub(crate) fn nothing_is_kept_of_a_batch_in_hand(begin: impl FnOnce()) -> bool {
     let (store, tree) = store();
     let done = AtomicBool::new(false);
@@ -150,7 +151,7 @@ fn kept_answers_end_with_what_replaces_them() {
     assert!(nothing_is_kept_of_a_batch_in_hand(|| {}));
 }
 
-/// A late write and a retract take the row out; what is kept next is what the sources say.
+/// A late write and a retract remove the row. The next read caches the result from the sources.
 #[test]
 fn late_writes_and_retracts_put_nothing() {
     let (store, tree) = store();
@@ -167,8 +168,8 @@ fn late_writes_and_retracts_put_nothing() {
     assert_eq!(newest(&tree), Some(2), "that there was nothing is not kept either");
 }
 
-/// Replies rest on the sequence, and the caller compares the expiry with its time.
-/// Rows were kept of tombstones, too, and showed them after compaction had purged them.
+/// Regression test: tombstones were cached as rows too, and were still returned after compaction had purged
+/// them.
 #[test]
 fn a_purged_tombstone_is_seen_no_more() {
     let (store, tree) = store();
@@ -183,6 +184,8 @@ fn a_purged_tombstone_is_seen_no_more() {
     assert_eq!(ask(), None);
 }
 
+/// A row must include the sequence, which replies wait for, and the expiry, which the caller compares with
+/// its own time.
 #[test]
 fn a_kept_answer_is_the_whole_answer() {
     let (store, tree) = store();
@@ -199,7 +202,7 @@ fn a_kept_answer_is_the_whole_answer() {
     assert_eq!((version.sequence, version.expires_at, version.tag), (store.visible(), Some(99), 3));
 }
 
-/// Values of more than a row's size, and those in blob files, stay where they are.
+/// Values that are too large for a row, and those in blob files, are not cached as rows.
 #[test]
 fn long_values_are_read_as_short_ones() {
     let (store, tree) = store();

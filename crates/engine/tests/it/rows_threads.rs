@@ -1,5 +1,6 @@
-//! Readers beside everything that makes hot rows void. What happens is drawn beforehand, with the state after each step, so that every answer can
-//! be compared with the states that there were while it was looked for. A reader's states never go back, whatever keys it asks for.
+//! Runs readers concurrently with everything that invalidates hot rows. The steps and the state after each
+//! are generated in advance, so every result can be compared with the states that existed during its lookup.
+//! A reader must never go back to an earlier state, whichever keys it reads.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, Fault, Operation, SimFs};
@@ -15,7 +16,7 @@ use std::sync::atomic::{
 
 const KEYS: u8 = 6;
 const STEPS: usize = 400;
-/// Versions between those of two steps: late ones are among them.
+/// The distance between the versions of two steps. Late writes use the versions in between.
 const APART: u64 = 1000;
 const SEEDS: u64 = 8;
 
@@ -25,13 +26,13 @@ enum Step {
     Retract(u8, u64),
     Clear(u64),
     RetractClear(u64),
-    /// Files with this version of every key.
+    /// Ingests files with this version of every key.
     Ingest(u64),
     Flush,
     Compact,
-    /// The last step: a write that is seen and then taken back.
+    /// A final step: a write that becomes visible and is then lost when its sync fails.
     Poison(u8, u64),
-    /// The last step.
+    /// A final step: drops the tree.
     Drop,
 }
 
@@ -84,7 +85,7 @@ impl Model {
     }
 }
 
-/// The steps, and the states: the first is from before them.
+/// Generates the steps and the states. The first state precedes all steps.
 fn plan(dice: &mut Dice) -> (Vec<Step>, Vec<State>) {
     let (mut model, mut steps, mut states) = (Model::default(), Vec::new(), vec![State::default()]);
     for at in 1..STEPS as u64 {
@@ -132,7 +133,7 @@ fn put_all(batch: &mut Batch, tree: &Tree, keys: impl IntoIterator<Item = u8>, v
     keys.into_iter().for_each(|key| batch.put(tree, &[key], version, &value(version), Attributes::default()));
 }
 
-/// What is to be taken in, from another store.
+/// Exports the files to ingest from another store.
 fn export(fs: &SimFs, steps: &[Step]) -> Vec<Vec<PathBuf>> {
     let other = open(fs, "/other");
     let versions =
@@ -172,7 +173,7 @@ fn carry_out(
     }
 }
 
-/// Reads until the last step is done and some more.
+/// Reads until the last step is done, and for a while after that.
 fn read(tree: &Tree, states: &[State], begun: &AtomicUsize, done: &AtomicUsize, mut dice: Dice) {
     let (mut at, mut after) = (0, 100);
     while after > 0 {
@@ -203,7 +204,7 @@ fn run(seed: u64) {
             scope.spawn(|| read(&tree, &states, &begun, &done, dice));
         }
         for (at, step) in (1..).zip(&steps) {
-            // The last step may make two states.
+            // The last step may produce two states.
             let state = if at == steps.len() { states.len() - 1 } else { at };
             begun.store(state, Release);
             carry_out(step, (&fs, &store, &tree), &mut files);

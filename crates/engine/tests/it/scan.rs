@@ -1,4 +1,4 @@
-//! Ranges that are read step by step: within a limit, and from memory only.
+//! Tests of incremental scans, with limits and from memory only.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -28,7 +28,7 @@ fn key(i: u32) -> [u8; 4] {
     i.to_be_bytes()
 }
 
-/// A tree with so many keys, each with a version of its own.
+/// Returns a tree with `keys` keys, each with its own version.
 fn filled(store: &Store, keys: u32) -> Tree {
     let tree = store.tree("t", TreeSettings::newest_only()).expect("a tree");
     write(store, |batch| {
@@ -41,7 +41,7 @@ fn cached(tree: &Tree, direction: Direction) -> Scan {
     tree.scan_cached(.., &View::newest(), direction, ENTRIES).expect("a scan")
 }
 
-/// The keys that it answers, and what ends it.
+/// Steps through a scan. Returns its keys and the result that ended it.
 fn rest(scan: &mut Scan) -> (Vec<u32>, Scanned) {
     let mut keys = Vec::new();
     loop {
@@ -54,7 +54,7 @@ fn rest(scan: &mut Scan) -> (Vec<u32>, Scanned) {
     }
 }
 
-/// The same by visits.
+/// Like `rest`, but uses `Scan::visit`.
 fn visited(scan: &mut Scan) -> (Vec<u32>, Visited) {
     let mut keys = Vec::new();
     let end = scan.visit(u64::MAX, &mut |key, found| {
@@ -65,7 +65,8 @@ fn visited(scan: &mut Scan) -> (Vec<u32>, Visited) {
     (keys, end.expect("readable"))
 }
 
-/// Deleted elements at the head of a queue cost as much time as others: they count.
+/// Deleted elements at the head of a queue take as long to scan as live ones, so they count towards the
+/// limit.
 #[test]
 fn what_was_deleted_counts_towards_the_limit() {
     let store = open(&SimFs::new(1));
@@ -98,7 +99,8 @@ fn bytes_are_limited_too() {
     assert_eq!(rest(&mut scan), (vec![13, 14, 15], Scanned::LimitReached), "and by steps");
 }
 
-/// Between two elements that are there, so many deleted ones may be crossed: a visitor hears of more.
+/// The limit bounds the deleted entries that a visit skips between two live keys. Beyond it, the visit
+/// pauses.
 #[test]
 fn a_visit_may_look_at_so_many_entries_behind_each_key() {
     let store = open(&SimFs::new(1));
@@ -159,7 +161,7 @@ fn a_scan_of_memory_never_waits_for_the_disk() {
     drop(store);
 }
 
-/// The first scan of a large memtable brings all of it into order: on a thread of the network that would hold up its clients.
+/// The first scan of a large memtable sorts all of it. On a network thread, that would stall its clients.
 #[test]
 fn a_scan_of_memory_does_not_sort_a_large_memtable() {
     let store = open(&SimFs::new(1));
@@ -167,7 +169,7 @@ fn a_scan_of_memory_does_not_sort_a_large_memtable() {
     assert_eq!(rest(&mut cached(&tree, Direction::Forward)), (vec![], Scanned::WouldRead));
     let mut scan = tree.scan(.., &View::newest(), Direction::Forward, ENTRIES).expect("a scan");
     assert_eq!(scan.step().map(|step| matches!(step, Scanned::Entry(..))).ok(), Some(true));
-    // From here on each scan sorts what is new.
+    // From here on, each scan sorts only the new entries.
     for i in 0..200 {
         write(&store, |batch| batch.delete(&tree, &key(i), 1 << 20, Attributes::default()));
         let mut scan = cached(&tree, Direction::Forward);
@@ -175,7 +177,8 @@ fn a_scan_of_memory_does_not_sort_a_large_memtable() {
     }
 }
 
-// A memtable was flushed only when it was full. Until then every scan passed its tombstones, and no compaction could drop them.
+// Regression test: a memtable was flushed only when it was full. Until then every scan had to skip its
+// tombstones, and no compaction could drop them.
 #[test]
 fn a_memtable_is_flushed_when_scans_have_crossed_much_of_it_in_vain() {
     for direction in [Direction::Forward, Direction::Backward] {
@@ -206,7 +209,7 @@ fn many_fresh_entries_are_scanned_from_memory_once_they_were_brought_into_order(
     assert_eq!(rest(&mut cached(&tree, Direction::Forward)).1, Scanned::LimitReached);
 }
 
-// Each scan passed all versions of a counter that its tree still had, in memtables and in tables.
+// Regression test: each scan stepped through all remaining versions of a counter, in memtables and in tables.
 #[test]
 fn the_older_versions_of_a_key_are_left_out() {
     let store = open(&SimFs::new(1));

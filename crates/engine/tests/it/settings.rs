@@ -5,8 +5,8 @@ use kvorum_engine::{KeySections, PurgeKeys, Settings};
 /// The server's purge markers, enabled for trees of any name.
 pub(crate) const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "" };
 
-/// The defaults with the features that the server turns on. A bug that needs one of them is invisible with
-/// `Settings::default()`.
+/// Returns the defaults with the features that the server turns on. A bug that needs one of them is invisible
+/// with `Settings::default()`.
 pub(crate) fn server_settings() -> Settings {
     let mut settings = Settings::default();
     settings.purge = Some(PURGE);

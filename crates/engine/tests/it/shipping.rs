@@ -1,4 +1,4 @@
-//! Trees and stores that leave as files or as changes, and arrive elsewhere.
+//! Tests of copying trees and stores by export, checkpoint and delta.
 
 use crate::settings::server_settings;
 use kvorum_engine::{
@@ -33,7 +33,7 @@ fn rows(tree: &Tree, view: &View<'_>) -> Vec<(String, u64, Vec<u8>)> {
         .collect()
 }
 
-/// A tree with some of everything, up to version 40.
+/// Returns a tree with various kinds of entries, with versions below 40.
 fn fill(store: &Store) -> Tree {
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
     for i in 0..20_u64 {
@@ -100,7 +100,7 @@ fn files_are_taken_in_up_to_a_ceiling() {
     );
     let files: Vec<_> = exported.files.into_iter().map(|(path, _)| path).collect();
     let copy = target.tree("copy", TreeSettings::default()).expect("a tree");
-    // What was there before, and what comes after, below and above.
+    // Write before and after the ingestion, at versions below and above the ingested ones.
     put(&target, &copy, "k01", 3, "older than the files");
     put(&target, &copy, "own", 100, "its own");
     copy.ingest(&files, 30).expect("taken in");
@@ -174,8 +174,8 @@ fn a_checkpoint_opens_as_a_store() {
     }
 }
 
-/// A store made of a checkpoint was opened on the log folder of the original store, and replayed
-/// the later records of that one.
+/// Regression test: a checkpoint was opened with the log directory of the original store, and replayed that
+/// store's later records.
 #[test]
 fn a_checkpoint_takes_no_log_of_another_store() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -218,18 +218,18 @@ fn verify_tells_of_flipped_bytes_and_reused_versions() {
     assert!(!store.verify().expect("readable").damages.is_empty());
 }
 
-/// Entries of a table from another store were judged by that store's sequences: they could be
-/// invisible here, or have the wrong age in level 0.
+/// Regression test: the entries of an ingested table were compared by the source store's sequences, so they
+/// could be invisible here, or have the wrong age in level 0.
 #[test]
 fn ingested_entries_rank_between_older_and_newer_ones_also_after_compactions_and_a_restart() {
     let (theirs, ours) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let (source, target) = (open(theirs.path()), open(ours.path()));
-    // Their log counts far more writes than ours.
+    // The source's sequences are far higher than the target's.
     let from = source.tree("t", TreeSettings::default()).expect("a tree");
     for version in 1..=40 {
         put(&source, &from, "busy", version, "theirs");
     }
-    // So that their tables keep sequences, which mean nothing here.
+    // The snapshot makes the source's tables keep their sequences, which are meaningless in the target.
     let held = source.snapshot();
     put(&source, &from, "high", 90, "theirs");
     put(&source, &from, "low", 5, "theirs");
@@ -269,8 +269,8 @@ fn ingested_entries_rank_between_older_and_newer_ones_also_after_compactions_and
     check(&to);
 }
 
-/// Ingested tables still named their blob files as the first source did, so the tree could not be
-/// sent on as files. Entries that the ceiling had hidden became visible at the third store.
+/// Regression test: ingested tables still used the blob file ids of the first source, so the tree could not
+/// be exported again. Entries that the ceiling had hidden became visible in the third store.
 #[test]
 fn what_came_as_files_goes_on_as_files() {
     let dirs: Vec<_> = (0..5).map(|_| tempfile::tempdir().expect("a folder")).collect();
@@ -280,7 +280,7 @@ fn what_came_as_files_goes_on_as_files() {
     let files: Vec<_> =
         tree.export(&out).expect("exported").files.into_iter().map(|(path, _)| path).collect();
 
-    // The numbers of its own files are those of other files there.
+    // The second store's own files have ids that belong to different files in the first.
     let second = open(dirs[1].path());
     let copy = second.tree("copy", TreeSettings::default()).expect("a tree");
     for version in 50..53 {

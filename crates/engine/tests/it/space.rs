@@ -1,4 +1,5 @@
-//! Space on the device: a full one takes what frees space, garbage goes while nothing is written, and memory settings may shrink.
+//! Tests of disk space: a full disk accepts writes that free space, garbage is collected while the store is
+//! idle, and the memory setting can be reduced.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LARGE_BYTES: usize = 50 << 10;
-/// Garbage is gone after so long without a write.
+/// The time without writes within which garbage must be collected.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(60);
 
 fn settings() -> Settings {
@@ -27,7 +28,7 @@ fn open(fs: &SimFs, settings: Settings) -> Result<Store, Error> {
     Store::open("/store", settings, Parts::new(Arc::new(fs.clone()), fs.clock()))
 }
 
-/// Writes, as long as it is asked to come again; what frees space runs meanwhile.
+/// Writes a batch, running background work and retrying while the store is busy.
 fn write(store: &Store, batch: &Batch) -> Result<(), Error> {
     loop {
         match store.write(batch, Durability::Synced) {
@@ -39,7 +40,7 @@ fn write(store: &Store, batch: &Batch) -> Result<(), Error> {
 
 fn put(store: &Store, tree: &Tree, number: u64, version: u64) -> Result<(), Error> {
     let mut batch = Batch::new();
-    // Nothing that can be compressed.
+    // Use incompressible values.
     let mut dice = kvorum_engine::fs::sim::Dice::new(number);
     let value: Vec<u8> = (0..LARGE_BYTES / 8).flat_map(|_| dice.next_u64().to_le_bytes()).collect();
     batch.put(tree, &number.to_be_bytes(), version, &value, Attributes::default());
@@ -52,7 +53,8 @@ fn delete(store: &Store, tree: &Tree, number: u64, version: u64) -> Result<(), E
     write(store, &batch)
 }
 
-/// Seconds of a store's background without any write, with floors that say that nothing needs what is deleted.
+/// Raises the floors to `version` and runs background work without writes until `done`. Returns the simulated
+/// time that this took.
 fn rest(fs: &SimFs, store: &Store, tree: &Tree, version: u64, done: impl Fn() -> bool) -> Duration {
     tree.set_floor(version).expect("it rises");
     tree.set_tombstone_floor(version).expect("it rises");
@@ -75,7 +77,8 @@ fn used(fs: &SimFs) -> u64 {
     fs.files().iter().map(|(_, bytes)| bytes).sum()
 }
 
-/// The memtable with the deletions never grew large enough to be flushed, and without that no compaction saw them.
+/// Regression test: the memtable with the deletions never grew large enough to be flushed, so no compaction
+/// saw them.
 #[test]
 fn the_space_of_deleted_values_returns_while_nothing_is_written() {
     let fs = SimFs::new(1);
@@ -90,7 +93,7 @@ fn the_space_of_deleted_values_returns_while_nothing_is_written() {
     assert_eq!(store.stats().blob_bytes, 0);
 }
 
-/// Fills a device to the brim: first with what the store takes, then by others.
+/// Writes to a store on a small device until it reports that the disk is full.
 fn full_store(fs: &SimFs, kept: TreeSettings) -> (Store, Tree, u64) {
     let store = open(fs, settings()).expect("a new store");
     let tree = store.tree("t", kept).expect("a tree");
@@ -108,7 +111,7 @@ fn full_store(fs: &SimFs, kept: TreeSettings) -> (Store, Tree, u64) {
     (store, tree, count)
 }
 
-/// A full store refused to delete, and did not open any more.
+/// Regression test: a full store rejected deletions, and could not be opened again.
 #[test]
 fn a_full_device_takes_deletes_and_clears_and_writes_again_once_there_is_space() {
     for (restarted, clears) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -131,8 +134,9 @@ fn a_full_device_takes_deletes_and_clears_and_writes_again_once_there_is_space()
     }
 }
 
-/// An opening needs space before it may remove anything. It was held back half a second after a store was opened first, and others may fill the device sooner;
-/// and once used, it was held back no more until there was plenty: the store did not open any more.
+/// Regression test: opening needs space before it may remove anything. The ballast was created only half a
+/// second after the first open, when other programs may already have filled the disk. Once used, it was not
+/// restored until there was plenty of space, so the store could not be opened again.
 #[test]
 fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
     for killed in [false, true] {
@@ -143,21 +147,22 @@ fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
         drop((store, tree));
         for life in 0..20 {
             fs = fs.after_kill();
-            // Others take what is free.
+            // Other programs take all free space.
             fs.set_capacity(used(&fs));
             let store = open(&fs, settings())
                 .unwrap_or_else(|error| panic!("life {life}, killed: {killed}: {error}"));
             let tree = store.find_tree("t").expect("the tree is there");
             let found = tree.range(.., &View::newest(), Direction::Forward).expect("readable").count();
             assert_eq!(found, 20);
-            // As a node notes that it has started.
+            // Write a small record, as a node does when it starts.
             let mut note = Batch::new();
             note.put(&tree, &0_u64.to_be_bytes(), 100 + life, b"started", Attributes::default());
             store
                 .write_reserved(&note, Durability::Synced)
                 .and_then(|commit| commit.wait())
                 .expect("the store can't do without it");
-            // Who is killed at once has nothing held back yet.
+            // A process that is killed immediately has not restored the ballast yet, so wait longer before a
+            // kill.
             for _ in 0..if killed { 70 } else { 4 } {
                 fs.pass(Duration::from_secs(1));
                 let _ = store.run_background();
@@ -174,7 +179,8 @@ fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
     }
 }
 
-/// What was held back again a minute after the deletions was missing when the floors let them take effect: compaction failed for ever.
+/// Regression test: the space that was reserved again a minute after the deletions was missing when the
+/// floors let them take effect, so compaction failed forever.
 #[test]
 fn deletions_free_a_full_device_also_when_floors_rise_late() {
     let fs = SimFs::new(5);
@@ -183,7 +189,7 @@ fn deletions_free_a_full_device_also_when_floors_rise_late() {
     (0..count).for_each(|number| delete(&store, &tree, number, count + number + 1).expect("deleted"));
     for second in 0..90 {
         if second == 5 {
-            // Others take most of what was released.
+            // Other programs take most of the released space.
             fs.set_capacity(used(&fs) + (100 << 10));
         }
         fs.pass(Duration::from_secs(1));
@@ -210,7 +216,8 @@ fn free_by_deleting(fs: &SimFs, store: &Store, tree: &Tree, count: u64, clears: 
     store.close().expect("it closes");
 }
 
-/// A log written with much memory was put back into memory as a whole, which left no space for any write.
+/// Regression test: a log that was written with a large memory setting was replayed into memory as a whole,
+/// which left no space for any write.
 #[test]
 fn a_store_opens_with_less_memory_than_it_was_written_with() {
     let fs = SimFs::new(3);
@@ -244,7 +251,7 @@ fn a_store_opens_with_less_memory_than_it_was_written_with() {
     store.write(&batch, Durability::Synced).expect("taken at once").wait().expect("synced");
 }
 
-/// Every local user could read the data.
+/// Regression test: every local user could read the data.
 #[test]
 fn what_is_stored_is_for_its_user_alone() {
     fn modes(dir: &Path, out: &mut Vec<(String, u32)>) {

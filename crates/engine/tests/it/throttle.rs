@@ -1,4 +1,4 @@
-//! Work in the background keeps to its rate: by the store's clock, and not when it is urgent.
+//! Tests that background work obeys its rate limit by the store's clock, except when it is urgent.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -6,7 +6,7 @@ use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, Tree, TreeSetti
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Values are of so many bytes, a flush brings ten of them.
+/// The size of a value. Each flush writes ten values.
 const VALUE_BYTES: usize = 4000;
 
 fn open(fs: &SimFs, background_bytes_per_second: u64) -> (Store, Tree) {
@@ -27,7 +27,7 @@ fn open_with(fs: &SimFs, background_bytes_per_second: u64, background_threads: b
     (store, tree)
 }
 
-/// Writes keys all over the place, and flushes them.
+/// Writes keys across the whole key range, and flushes them.
 fn fill(store: &Store, tree: &Tree, round: u64) {
     for key in 0..10_u64 {
         let mut batch = Batch::new();
@@ -94,6 +94,6 @@ fn a_store_that_waits_closes_at_once() {
     let fs = SimFs::new(1);
     let (store, tree) = open_with(&fs, 1, true);
     (0..4).for_each(|round| fill(&store, &tree, round));
-    // On its clock, which is nearly still, the background has an age to wait.
+    // The store's clock barely advances, so the background thread would wait almost forever.
     store.close().expect("closed");
 }

@@ -1,4 +1,4 @@
-//! What the simulated machine keeps, loses and tears.
+//! Tests of which data the simulated machine keeps, loses and tears.
 
 use super::*;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ fn file_of(fs: &SimFs, path: &str) -> Arc<dyn File> {
     fs.create(at(path)).expect("the file is created")
 }
 
-/// What the file holds after power loss, over many seeds.
+/// Returns the distinct contents of the file after a power failure, over many seeds.
 fn outcomes(run: impl Fn(&SimFs), path: &str) -> BTreeSet<Option<Vec<u8>>> {
     (0..400)
         .map(|seed| {

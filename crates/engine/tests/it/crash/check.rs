@@ -4,7 +4,8 @@ use super::model::{Look, Model, ModelTree, Seen};
 use kvorum_engine::fs::sim::Dice;
 use kvorum_engine::{Cached, Direction, Error, Found, FoundKind, Result, Sequence, Store, Tree, View};
 
-/// Compares everything: names, keys, ranges, notes. On a device that lies, damage is an answer too.
+/// Compares tree names, keys, ranges and notes. If the device misdirects reads (`lies`), errors about damage
+/// are accepted.
 pub(crate) fn check(store: &Store, model: &Model, lies: bool, dice: &mut Dice) -> Result<()> {
     let names: Vec<String> = store.tree_names().iter().map(ToString::to_string).collect();
     assert_eq!(names, model.names.keys().cloned().collect::<Vec<_>>(), "the trees' names");
@@ -17,7 +18,7 @@ pub(crate) fn check(store: &Store, model: &Model, lies: bool, dice: &mut Dice) -
     Ok(())
 }
 
-/// What was read, if it could be and the device may be blamed for it if not.
+/// Returns the result of a read, or `None` for damage that misdirected reads can explain.
 fn read<T>(result: Result<T>, lies: bool) -> Result<Option<T>> {
     match result {
         Err(Error::Damaged { .. } | Error::UnknownFormat { .. }) if lies => Ok(None),
@@ -30,7 +31,7 @@ fn check_tree(tree: &Tree, model: &ModelTree, lies: bool, upto: Sequence, dice: 
     if !model.newest_only {
         let at = model.floor + dice.below(200);
         let hidden = (0..dice.below(3)).map(|_| at.saturating_sub(dice.below(20))).collect::<Vec<_>>();
-        // A hidden version at or below the floor may have shadowed what is gone.
+        // A hidden version at or below the floor may have shadowed entries that were dropped.
         let hidden = hidden.into_iter().filter(|&version| version > model.floor).collect();
         looks.push(Look { at, hidden, upto });
     }
@@ -85,12 +86,12 @@ fn check_range(
     if direction == Direction::Backward {
         keys.reverse();
     }
-    // What expired may be there still.
+    // Expired entries may still exist.
     let expired = |found: &Found| found.expires_at.is_some_and(|at| at <= model.expiry_floor);
     let found: Vec<_> = found.into_iter().filter(|(_, found)| !expired(found)).collect();
     let found_keys: Vec<_> = found.iter().map(|(key, _)| key.to_vec()).collect();
     if !whole {
-        // Up to where it broke off.
+        // Compare only up to where the range failed.
         keys.truncate(found_keys.len());
     }
     assert_eq!(found_keys, keys, "the range {direction:?} of {tree:?} at {look:?}");

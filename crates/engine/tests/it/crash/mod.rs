@@ -1,8 +1,12 @@
-//! The real engine through many lives on a device that loses power, by seed.
+//! Seeded crash tests of the real engine on a simulated device that loses power.
 //!
-//! A life opens the store, writes, flushes, compacts, raises floors, makes and drops trees; then the machine goes off in the middle of some
-//! operation, or the process is killed, or devices fail, lie, or are slow. The next life must find everything that was acknowledged in its class and of the rest
-//! a beginning, batch by batch, over all trees. Between lives bits flip on copies of the device, which must be found or be harmless. `SEED=n` replays one seed, `SEEDS=n` runs more.
+//! Each run (a "life") opens the store, writes, flushes, compacts, raises floors, and creates and drops
+//! trees. The device may fail, misdirect reads or be slow, and the run ends with a power failure during some
+//! operation or with a kill. The next run must find every write that was acknowledged at a sufficient
+//! durability, and a prefix of the remaining batches, over all trees. Between runs, bits are flipped on
+//! copies of the device; they must be detected or be harmless.
+//!
+//! `SEED=n` replays one seed, and `SEEDS=n` runs more.
 
 mod check;
 mod model;
@@ -15,12 +19,12 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;
 
-/// Seeds of an ordinary run.
+/// The default number of seeds.
 const SEEDS: u64 = 100;
-/// Lives of a seed, the last one in peace.
+/// The number of runs per seed. The last has no faults.
 const LIVES: usize = 5;
 
-/// The seeds to run, as the environment says.
+/// Returns the seeds to run, according to the environment.
 pub(crate) fn seeds(default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse::<u64>().ok());
     match number("SEED") {
@@ -29,7 +33,7 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
     }
 }
 
-/// Runs all lives of a seed; panics where a promise is broken.
+/// Performs all runs of a seed. Panics if a guarantee is violated.
 pub(crate) fn run(seed: u64) {
     let mut world = World::new(Dice::new(seed));
     for _ in 1..LIVES {
@@ -38,16 +42,16 @@ pub(crate) fn run(seed: u64) {
     world.live_in_peace();
 }
 
-/// As [`run`]; whether all promises held.
+/// Like [`run`], but returns whether all guarantees held.
 pub(crate) fn holds(seed: u64) -> bool {
     catch_unwind(AssertUnwindSafe(|| run(seed))).is_ok()
 }
 
-/// A tree whose GC watermark had risen could not be dropped, because the manifest's edit named the
-/// watermark after the drop.
+/// Also guards against two regressions. A tree whose GC watermark had risen could not be dropped, because the
+/// manifest edit listed the watermark after the drop.
 ///
-/// An opening removed files that the last edit of the manifest had removed, and a power failure
-/// took that edit: its sync had failed before the process was killed. The store did not open again.
+/// Opening the store deleted files that the last manifest edit had removed. That edit's sync had failed
+/// before the process was killed, so a power failure lost it, and the store could not be opened again.
 #[test]
 fn every_acknowledged_write_survives() {
     for seed in seeds(SEEDS) {

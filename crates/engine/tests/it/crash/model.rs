@@ -1,4 +1,4 @@
-//! What the store must be like: a plain list of everything that was ever written, judged afresh for every question.
+//! The reference model of the store: a plain list of all writes, which is evaluated anew for every query.
 
 use kvorum_engine::{Sequence, TreeId, Version};
 use std::collections::BTreeMap;
@@ -16,16 +16,16 @@ pub(crate) enum Op {
     RetractNote { version: Version },
 }
 
-/// An operation and its position in the order of all.
+/// An operation and its position in the global order.
 #[derive(Debug, Clone)]
 struct Entry {
     sequence: Sequence,
-    /// The first sequence of its batch.
+    /// The first sequence of the operation's batch.
     batch: Sequence,
     op: Op,
 }
 
-/// What a key is for a view.
+/// The entry that a view sees for a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Seen {
     Value { version: Version, value: Vec<u8>, expires_at: Option<u64>, tag: u8 },
@@ -40,19 +40,19 @@ pub(crate) struct Look {
     pub(crate) upto: Sequence,
 }
 
-/// A tree.
+/// The model of a tree.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ModelTree {
     pub(crate) newest_only: bool,
     pub(crate) floor: Version,
     pub(crate) tombstone_floor: Version,
     pub(crate) notes_from: Version,
-    /// Values that expired at or before it may have become tombstones.
+    /// Values that expired at or before this time may have become tombstones.
     pub(crate) expiry_floor: u64,
     entries: Vec<Entry>,
 }
 
-/// The store.
+/// The model of the store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Model {
     pub(crate) names: BTreeMap<String, TreeId>,
@@ -68,7 +68,8 @@ impl Look {
 }
 
 impl ModelTree {
-    /// As the tree may show it: what expired long ago as a tombstone, tombstones long ago as nothing.
+    /// Normalizes a result for compaction: values past the expiry floor become tombstones, and droppable
+    /// tombstones become `None`.
     pub(crate) fn shown(&self, seen: Option<Seen>) -> Option<Seen> {
         let version = match &seen {
             Some(Seen::Value { version, expires_at: Some(at), .. }) if *at <= self.expiry_floor => *version,
@@ -84,7 +85,7 @@ impl ModelTree {
         ModelTree { newest_only, ..ModelTree::default() }
     }
 
-    /// What the view sees of a key.
+    /// Returns the entry that the view sees for a key.
     pub(crate) fn seen(&self, key: &[u8], look: &Look) -> Option<Seen> {
         let mut newest: BTreeMap<Version, &Entry> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| key_of(&entry.op).is_some_and(|(k, _)| k == key)) {
@@ -107,7 +108,8 @@ impl ModelTree {
         }
     }
 
-    /// The clear that counts: its version and the first sequence of its batch. What came with it or later at the same version lives.
+    /// Returns the version of the effective clear and the first sequence of its batch. Entries of that
+    /// version from that batch on are kept.
     fn cleared(&self, look: &Look) -> Option<(Version, Sequence)> {
         let mut newest = BTreeMap::new();
         for entry in &self.entries {
@@ -124,7 +126,7 @@ impl ModelTree {
             .map(|(version, (batch, _))| (version, batch))
     }
 
-    /// The notes from the release mark on, the highest version first.
+    /// Returns the unreleased notes, highest version first.
     pub(crate) fn notes(&self, upto: Sequence) -> Vec<(Version, Vec<u8>)> {
         let mut notes = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| entry.sequence <= upto) {
@@ -137,7 +139,7 @@ impl ModelTree {
         notes.into_iter().rev().filter(|(version, _)| *version >= self.notes_from).collect()
     }
 
-    /// All keys ever named.
+    /// Returns all keys that any operation has used.
     pub(crate) fn keys(&self) -> Vec<Vec<u8>> {
         let mut keys: Vec<_> =
             self.entries.iter().filter_map(|entry| key_of(&entry.op)).map(|(key, _)| key.to_vec()).collect();
@@ -148,7 +150,7 @@ impl ModelTree {
 }
 
 impl Model {
-    /// A batch was taken; `last` is its last sequence.
+    /// Records an accepted batch whose last sequence is `last`.
     pub(crate) fn write(&mut self, last: Sequence, ops: &[(TreeId, Op)]) {
         let first = last + 1 - ops.len() as u64;
         assert_eq!(first, self.last() + 1, "sequences are dense");
@@ -160,12 +162,12 @@ impl Model {
         self.batches.push(last);
     }
 
-    /// The last sequence.
+    /// Returns the last sequence.
     pub(crate) fn last(&self) -> Sequence {
         self.batches.last().copied().unwrap_or(0)
     }
 
-    /// A crash left the store with everything up to `last`.
+    /// Discards the operations after `last`, which a crash has lost.
     pub(crate) fn cut(&mut self, last: Sequence) {
         assert!(last == 0 || self.batches.contains(&last), "half a batch: the store ends at {last}");
         self.batches.retain(|&batch| batch <= last);

@@ -1,4 +1,4 @@
-//! Bits that flip while the machine is off.
+//! Simulates bit rot while the machine is off.
 
 use super::world::{PATH, World};
 use kvorum_engine::fs::Fs;
@@ -10,15 +10,17 @@ use std::sync::Arc;
 /// Bytes of a log segment before its first group.
 const HEADER_BYTES: usize = 4096;
 
-/// Steps of a life on a damaged device.
+/// The maximum number of steps of a run on a damaged device.
 const STEPS: u64 = 12;
-/// Places that are looked at for one where something is.
+/// The number of attempts to find a non-zero byte.
 const TRIES: u64 = 20;
 
 impl World {
-    /// A life on a copy of the device with one flipped bit: what the store answers is right, or an error. The device itself stays as it is.
+    /// Runs the store on a copy of the device with one flipped bit. Every result must be correct or an error.
+    /// The original device is unchanged.
     ///
-    /// One exception, of `docs/formats/log.md`: what no later group of the log vouches for may be taken for its torn end.
+    /// `docs/formats/log.md` allows one exception: a group that no later group proves durable may be taken
+    /// for a torn tail.
     pub(super) fn live_on_damage(&mut self) {
         let mut dice = Dice::new(self.dice.next_u64());
         let fs = self.fs.copy();
@@ -36,7 +38,7 @@ impl World {
         if path.extension().is_some_and(|extension| extension == "wal") {
             world.written = world.written.min(self.vouched.max(marked(&self.fs.copy())));
         }
-        // What is found damaged stays it; what is not must stay right through the next opening.
+        // Detected damage is final. If none is detected, results must stay correct through the next restart.
         for _ in 0..2 {
             match world.open() {
                 Ok(store) => world.take_steps(&store),
@@ -47,7 +49,8 @@ impl World {
         }
     }
 
-    /// On a copy of a store that was closed cleanly the last group of the log is lost, and the marker behind it: that must not pass for what a crash tore.
+    /// Erases the last group of the log and the marker after it, on a copy of a cleanly closed store. This
+    /// must not be taken for a torn tail.
     pub(super) fn lose_the_end_of_the_log(&self) {
         let fs = self.fs.copy();
         let newest = fs.files().into_iter().rfind(|(path, _)| {
@@ -77,14 +80,14 @@ impl World {
     }
 }
 
-/// How far the mark of a clean shutdown says that the log reaches.
+/// Returns the sequence that the clean-shutdown marker records.
 fn marked(fs: &SimFs) -> Sequence {
     let mark = fs.bytes(Path::new("/store/CLOSED")).unwrap_or_default();
     let mark = String::from_utf8_lossy(&mark).into_owned();
     mark.split(' ').nth(2).and_then(|reaches| reaches.parse().ok()).unwrap_or(0)
 }
 
-/// A byte of any file, where something is if possible.
+/// Picks a random byte of a random file, preferring non-zero bytes.
 fn place(fs: &SimFs, dice: &mut Dice) -> Option<(PathBuf, u64)> {
     let mut files = fs.files();
     files.retain(|(_, len)| *len > 0);

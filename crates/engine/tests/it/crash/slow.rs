@@ -1,4 +1,5 @@
-//! A device that takes its time: while a sync is running nothing that it is to make durable is acknowledged, and the store continues.
+//! Simulates slow syncs. During a sync, the writes that it covers must not be acknowledged, and the store
+//! must keep working.
 
 use super::model::Op;
 use super::world::World;
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A batch that was taken while the device was busy.
+/// A batch that was accepted during a slow sync.
 struct Later {
     last: Sequence,
     ops: Vec<(TreeId, Op)>,
@@ -15,7 +16,8 @@ struct Later {
 }
 
 impl World {
-    /// Waits for a commit whose sync takes long. Meanwhile another batch is written, or the machine goes off.
+    /// Waits for a commit whose sync is slow. During the sync another batch is written, and the power may
+    /// fail.
     pub(super) fn wait_long(&mut self, store: &Store, commit: Commit) -> Result<()> {
         let takes = Duration::from_millis(1 + self.dice.below(3000));
         self.tell(|| format!("wait {takes:?} for {}", commit.sequence()));

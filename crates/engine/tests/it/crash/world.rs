@@ -1,4 +1,5 @@
-//! One store, its device and what was promised of it, life after life.
+//! The state of the crash test across restarts: one store, its device, and the durability that it has
+//! promised.
 
 use super::check::check;
 use super::model::{Model, ModelTree, Op};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 pub(super) const PATH: &str = "/store";
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A change of names that was begun and may or may not have happened.
+/// A change of tree names that was started and may or may not have taken effect.
 #[derive(Clone, Copy)]
 pub(super) enum Begun {
     Create(&'static str, bool),
@@ -27,23 +28,25 @@ pub(crate) struct World {
     pub(super) settings: Settings,
     pub(super) model: Model,
     pub(super) begun: Option<Begun>,
-    /// What must survive a kill, and power loss.
+    /// The sequences that must survive a kill and a power failure, respectively.
     pub(super) written: Sequence,
     pub(super) synced: Sequence,
-    /// What the log's own marks vouch for: what a flipped bit in it can't take away unnoticed.
+    /// The sequence that later groups of the log prove durable. A flipped bit cannot silently lose anything
+    /// up to it.
     pub(super) vouched: Sequence,
     pub(super) seen_synced: Sequence,
-    /// Acknowledged in whatever class, and reported as failed, in this life.
+    /// The last sequence acknowledged at any durability in this run, and the first that was reported as
+    /// failed.
     pub(super) acknowledged: Sequence,
     pub(super) failed: Option<Sequence>,
     pub(super) version: u64,
-    /// Values can be of so many bytes.
+    /// The usual maximum size of a value, in bytes.
     pub(super) value_bytes: usize,
-    /// Reads go to the wrong place in this life: damage may be found where there is none.
+    /// Whether reads are misdirected in this run, so that damage may be reported where there is none.
     pub(super) lies: bool,
-    /// Nothing goes wrong in this life.
+    /// Whether this run is free of faults.
     pub(super) peaceful: bool,
-    /// Prints its life on standard error: when one seed is replayed.
+    /// Whether to print a trace to standard error. Set when one seed is replayed.
     pub(super) talks: bool,
 }
 
@@ -56,7 +59,7 @@ impl World {
 
     pub(crate) fn new(mut dice: Dice) -> World {
         let fs = SimFs::new(dice.next_u64());
-        // Large ones fill many log segments.
+        // Large values fill many log segments.
         let value_bytes = if dice.one_in(3) { 6000 } else { 60 };
         World {
             settings: settings(&mut dice),
@@ -78,10 +81,10 @@ impl World {
         }
     }
 
-    /// A life that ends badly.
+    /// Runs the store with faults, ending in a kill or a power failure.
     pub(crate) fn live(&mut self) {
         self.prepare_faults();
-        // A life with more memory leaves a log that the next one can't hold in its own.
+        // A run with more memory leaves a log that exceeds the memory of the next run.
         self.settings.write_buffer_bytes = Some(if self.dice.one_in(4) { 256 << 10 } else { 64 << 10 });
         match self.open() {
             Ok(store) => {
@@ -114,7 +117,7 @@ impl World {
         }
     }
 
-    /// The last life: nothing goes wrong, and all is looked at closely.
+    /// Performs the last run, without faults and with thorough checks.
     pub(crate) fn live_in_peace(&mut self) {
         (self.lies, self.peaceful) = (false, true);
         for round in 0..2 {
@@ -128,7 +131,8 @@ impl World {
             }
             store.flush().expect("the store flushes");
             while store.run_background().expect("the background works") {}
-            // In the log alone: of what is in tables, too, the loss would show there.
+            // Write records that are only in the log. If they were also in tables, the tables would reveal
+            // their loss.
             (0..3).for_each(|_| self.write(&store).expect("there is room"));
             self.check(&store);
             store.close().expect("the store closes");
@@ -148,7 +152,7 @@ impl World {
         Store::open(PATH, self.settings.clone(), parts).expect("a closed store opens")
     }
 
-    /// Whatever is in the folders is part of the store.
+    /// Checks that all files in the directories belong to the store.
     fn check_leaks(&self, store: &Store) {
         let count = |folder: &str| {
             self.fs.files().iter().filter(|(path, _)| path.starts_with(format!("{PATH}/{folder}"))).count()
@@ -162,7 +166,7 @@ impl World {
         assert!(manifests <= 2, "{manifests} manifests");
         let segments =
             files.iter().filter(|(path, _)| path.extension().is_some_and(|end| end == "wal")).count() as u64;
-        // One may be ready.
+        // One more segment may be prepared.
         assert!(segments <= stats.wal_segments + 1, "{:?}", self.fs.files());
     }
 
@@ -197,7 +201,7 @@ impl World {
         self.fs.set_cold_reads(dice.below(3));
     }
 
-    /// Opens the store, finds out how far it goes and holds it to what was promised.
+    /// Opens the store, finds its last sequence, and checks that all promised writes survived.
     pub(super) fn open(&mut self) -> Result<Store> {
         let parts = Parts::new(Arc::new(self.fs.clone()), self.fs.clock());
         let store = Store::open(PATH, self.settings.clone(), parts)?;
@@ -212,7 +216,7 @@ impl World {
         Ok(store)
     }
 
-    /// A change of names that was cut off either happened or not.
+    /// Determines whether an interrupted change of tree names took effect.
     fn settle_names(&mut self, store: &Store) {
         let begun = self.begun.take();
         match begun {
@@ -256,7 +260,7 @@ impl World {
         }
     }
 
-    /// What a step answered must be explained by what goes wrong.
+    /// Checks that the result of a step is explained by the injected faults.
     pub(super) fn judge(&mut self, store: &Store, result: Result<()>) {
         self.note_promises(store);
         if let Err(error) = &result {
@@ -285,7 +289,7 @@ impl World {
     fn note_promises(&mut self, store: &Store) {
         self.synced = self.synced.max(store.synced());
         if self.synced > self.seen_synced {
-            // What was synced since is in groups that say what had been synced before them.
+            // The newly synced groups record what had been synced before them.
             self.vouched = self.vouched.max(self.seen_synced);
             self.seen_synced = self.synced;
         }
@@ -317,7 +321,7 @@ impl World {
 
     fn change_names(&mut self, store: &Store) -> Result<()> {
         if self.begun.is_some() {
-            // The one before failed, so what the names are shows in the next life.
+            // The previous change failed, so the names are unknown until the next restart.
             return Ok(());
         }
         let (one, other) = (NAMES[self.dice.index(4)], NAMES[self.dice.index(4)]);
@@ -360,7 +364,7 @@ impl World {
         let Some(model) = self.model.trees.get_mut(&id) else { return Ok(()) };
         let expiry = self.dice.below(300);
         match self.dice.below(4) {
-            // The model's floors rise first: whether the store's did is not known after an error.
+            // Raise the model's floors first, because after an error it is unknown whether the store's rose.
             0 if !model.newest_only => {
                 model.floor = model.floor.max(to);
                 tree.set_floor(to)?;
@@ -418,7 +422,7 @@ impl World {
         [Durability::Buffered, Durability::Written, Durability::Synced][self.dice.index(3)]
     }
 
-    /// A batch over some of the trees.
+    /// Generates a batch over some of the trees.
     pub(super) fn compose(&mut self, store: &Store) -> Option<(Batch, Vec<(TreeId, Op)>)> {
         let mut batch = Batch::new();
         let mut ops = Vec::new();
@@ -453,7 +457,7 @@ impl World {
 
     fn op(&mut self, tree: TreeId) -> Op {
         let model = &self.model.trees[&tree];
-        // Without history, nothing is left to come back from under what is taken back.
+        // Without history, a retract has no older entry left to restore.
         let history = !model.newest_only;
         let lowest = 1 + if model.newest_only { model.tombstone_floor } else { model.floor };
         let dice = &mut self.dice;
