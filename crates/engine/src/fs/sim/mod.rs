@@ -1,6 +1,6 @@
 //! A simulated file system that loses power: seeded, deterministic, in memory.
 //!
-//! It tracks the state that the running system sees separately from the durable state. After a power failure,
+//! The state that the running system sees is kept separately from the durable state. After a power failure,
 //! each file keeps its synced data and an arbitrary part of the rest, torn at sector boundaries and in any
 //! order. Each directory keeps its synced entries and an arbitrary part of the later changes. A *kill* of the
 //! process keeps the page cache: all written data is still present, and unsynced data is still not durable.
