@@ -1,4 +1,4 @@
-//! What other nodes ask of the whole node.
+//! Dispatches requests from other nodes that need the whole node to be served.
 
 use crate::node::{Inner, Node};
 use crate::runtime::{Answering, refuse};

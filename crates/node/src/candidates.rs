@@ -1,15 +1,15 @@
-//! Members of large sets that the next pops choose among: what is left of the last random window of each.
+//! Candidate members for pops from large sets: the remainder of each set's last random window.
 
 use kvorum_engine::TreeId;
 use kvorum_model::TreeKey;
 use parking_lot::Mutex;
 
-/// Candidates are used for so long after they were read. Pops that are further apart choose independently of each other.
+/// How long candidates are used after they were read. Pops that are further apart choose independently.
 const FRESH_MS: u64 = 20;
-/// Members that a window is expected to have: twice as many each time that they were used up.
+/// The initial expected size of a window. It doubles each time the candidates are used up.
 const MEMBERS_MIN: usize = 4;
 pub(crate) const MEMBERS_MAX: usize = 128;
-/// Several clients may have waited for a window each. Beyond this their members are left out.
+/// The maximum number of candidates per set. Several clients may each have read a window.
 const KEPT_MEMBERS_MAX: usize = 1_024;
 const SETS_MAX: usize = 16;
 
@@ -17,24 +17,24 @@ const SETS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Candidates(Mutex<Vec<Pool>>);
 
-/// A tree, and what the keys of a set's members begin with in it.
+/// Identifies a set by its tree and the key prefix of its members.
 pub(crate) type Set<'k> = (TreeId, &'k [u8]);
 
 struct Pool {
     tree: TreeId,
     prefix: TreeKey,
     read_ms: u64,
-    /// Of the next window.
+    /// The expected size of the next window.
     members: usize,
     keys: Vec<TreeKey>,
 }
 
-/// What a pop is to do.
+/// The next step of a pop.
 pub(crate) enum Next {
     Key(TreeKey),
-    /// So many are to be read.
+    /// Read a window of this many members.
     Read(usize),
-    /// No pop came shortly before.
+    /// There was no recent pop from this set.
     Alone,
 }
 
@@ -55,7 +55,7 @@ impl Candidates {
         Next::Alone
     }
 
-    /// These were read now.
+    /// Adds candidates that were just read.
     pub(crate) fn keep(&self, set: Set<'_>, now_ms: u64, keys: Vec<TreeKey>) {
         if let Some(pool) = pool_of(&mut self.0.lock(), set, now_ms) {
             (pool.read_ms, pool.members) = (now_ms, (pool.members * 2).min(MEMBERS_MAX));
@@ -65,7 +65,7 @@ impl Candidates {
     }
 }
 
-/// The pool of a set, which is begun if there is space for another one.
+/// Returns the pool of a set, creating it if there is room for another one.
 fn pool_of<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
     if pools.len() < SETS_MAX && !pools.iter().any(|pool| pool.is_of(set)) {
         let (tree, prefix) = (set.0, set.1.into());

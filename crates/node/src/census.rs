@@ -1,5 +1,5 @@
-//! How many keys a namespace has on this node, how many of them expire, and when. Up to a number they are counted. Beyond it some parts of the trees are,
-//! as many as it takes for the sum to be about right.
+//! Counts a namespace's keys on this node, with the number and mean TTL of those that expire. Small
+//! namespaces are counted exactly; larger ones are estimated by sampling key ranges.
 
 use crate::local_store::LocalStore;
 use bytes::Bytes;
@@ -12,32 +12,34 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Keys that are counted one by one.
+/// The maximum number of keys that are counted exactly.
 const COUNTED_MAX: u64 = 100_000;
 
-/// Parts into which the entries of a namespace are cut at most, and how many entries each has at least.
+/// The maximum number of ranges that a namespace is split into, and the minimum entries per range.
 const PARTS_MAX: u64 = 1 << 16;
 const PART_ENTRIES_MIN: u64 = 64;
 
-/// Parts that are counted at least, and at most.
+/// The minimum and maximum number of sampled ranges.
 const COUNTED_PARTS_MIN: u64 = 500;
 const COUNTED_PARTS_MAX: u64 = 20_000;
 
-/// The standard error at which enough parts are counted, as a part of the sum: it is rarely off by more than three times as much.
+/// The relative standard error at which sampling stops. The estimate is rarely off by more than three times
+/// this.
 const ERROR_ENOUGH: f64 = 0.015;
 
-/// A count that took longer than this is as good as new for four times as long as it took, up to the second time: some clients ask with each connection.
+/// A count that took longer than `QUICK` is cached for four times its duration, up to `GOOD_FOR_MAX`, because
+/// some clients request it on every connection.
 const QUICK: Duration = Duration::from_millis(5);
 const GOOD_FOR_MAX: Duration = Duration::from_secs(10);
 
-/// What is known of a namespace's keys on this node.
+/// Key counts of a namespace on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Census {
-    /// Keys: exact up to 100,000, else off by 5 % at most, as a rule.
+    /// The number of keys: exact up to 100,000, otherwise usually within 5 %.
     pub keys: u64,
-    /// Those that expire.
+    /// The number of keys with an expiry.
     pub expires: u64,
-    /// How long those live on average, in milliseconds.
+    /// The mean time to live of those keys, in milliseconds.
     pub mean_ttl_ms: u64,
 }
 
@@ -45,7 +47,7 @@ pub struct Census {
 #[derive(Default)]
 pub(crate) struct Censuses {
     known: Mutex<Option<HashMap<u16, Census>>>,
-    /// Until when they are as good as new, on the node's monotonic clock. Held while keys are counted.
+    /// When the cached counts expire, on the node's monotonic clock. Locked while keys are counted.
     good_until: Mutex<Duration>,
 }
 
@@ -58,11 +60,11 @@ struct Tally {
 }
 
 impl Censuses {
-    /// Counts the keys of all namespaces, unless that was done just now, or another thread does it
-    /// and takes long. Blocks, for a second or so where there are many.
+    /// Counts the keys of all namespaces, unless a recent count is cached or another thread is in a long
+    /// count. Blocks, for about a second if there are many keys.
     ///
     /// # Errors
-    /// What can't be read.
+    /// Fails if the store cannot be read.
     pub(crate) fn count(&self, local: &LocalStore) -> Result<()> {
         let is_first = self.known.lock().is_none();
         let turn = if is_first { Some(self.good_until.lock()) } else { self.good_until.try_lock_for(QUICK) };
@@ -85,7 +87,7 @@ impl Censuses {
         Ok(())
     }
 
-    /// What was counted last; `None`: nothing yet.
+    /// Returns the latest count, or `None` if there is none yet.
     pub(crate) fn get(&self, namespace: NamespaceId) -> Option<Census> {
         self.known.lock().as_ref()?.get(&namespace.id()).copied()
     }
@@ -106,7 +108,7 @@ fn census(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Re
 }
 
 impl Tally {
-    /// Counts the keys from one on and before another, until there are too many.
+    /// Counts the keys in `from..end`, stopping once `COUNTED_MAX` is exceeded.
     fn count(
         &mut self,
         tree: &Tree,
@@ -143,7 +145,7 @@ impl Tally {
     }
 }
 
-/// Counts parts of the trees, drawn by chance, until their mean is known well enough.
+/// Counts randomly chosen ranges of the trees until the estimate of their mean is accurate enough.
 fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<Census> {
     let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
     let each = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
@@ -177,7 +179,7 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
     Ok(all.times(parts.len() as f64 / counted.max(1) as f64))
 }
 
-/// The standard error of a mean, as a part of it.
+/// Returns the relative standard error of the mean.
 fn error(parts: u64, keys: u64, squares: f64) -> f64 {
     let (parts, keys) = (parts as f64, keys as f64);
     let variance = (squares / parts - (keys / parts).powi(2)).max(0.0);

@@ -1,46 +1,47 @@
-//! What a connection asks of its reads and writes.
+//! Per-connection consistency and durability options.
 
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 
-/// What a connection asked for; `None` where it leaves it to the namespace.
+/// The options that a connection has requested. `None` selects the namespace's setting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Consistency {
-    /// Which replicas answer its reads in strong namespaces.
+    /// Which replicas serve reads in strong namespaces.
     pub read: Option<ReadMode>,
     /// In available namespaces: how many replicas must answer.
     pub ack: Option<u32>,
-    /// In available namespaces: how many replicas keep an entry.
+    /// In available namespaces: how many replicas store an entry.
     pub from: Option<u32>,
-    /// What a write survives before it is acknowledged. A namespace that asks for more gets more.
+    /// The durability class of writes. A stricter setting of the namespace takes precedence.
     pub durability: Option<Durability>,
 }
 
-/// What is in force for a connection in a namespace.
+/// The effective options of a connection in a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InForce {
-    /// Strong namespaces: which replicas answer reads.
+    /// Strong namespaces: which replicas serve reads.
     pub read: Option<ReadMode>,
-    /// Available namespaces: how many replicas must answer, of how many that keep an entry.
+    /// Available namespaces: how many replicas must respond, and how many store an entry.
     pub quorum: Option<(u32, u32)>,
-    /// What a write survives before it is acknowledged.
+    /// The durability class of writes.
     pub durability: Durability,
 }
 
-/// How many replicas must answer (`ack`) of how many that keep the entry (`from`). `None` takes the default: `from` = the replication
-/// factor or the number of nodes, whichever is smaller; `ack` = its majority.
+/// How many replicas must respond (`ack`) and how many store the entry (`from`). `None` selects the default:
+/// `from` is the smaller of the replication factor and the number of nodes, and `ack` is a majority of
+/// `from`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quorum {
-    /// Answers to wait for.
+    /// The number of responses to wait for.
     pub ack: Option<u32>,
-    /// Copies to keep.
+    /// The number of replicas that store the entry.
     pub from: Option<u32>,
 }
 
 impl Quorum {
-    /// Fails with [`Error::Invalid`] if so many replicas can't be asked in a cluster of `nodes`.
+    /// Fails with [`Error::Invalid`] if the quorum is impossible in a cluster of `nodes` nodes.
     pub(crate) fn check(self, nodes: u32) -> Result<()> {
         let from = self.from.unwrap_or(nodes);
         if from == 0 || self.ack == Some(0) {
@@ -58,7 +59,7 @@ impl Quorum {
         }
     }
 
-    /// Both numbers as they are in force: how many must answer, of how many that keep an entry.
+    /// Returns the effective `(ack, from)`.
     pub(crate) fn resolve(self, nodes: u32, replication: Option<u8>) -> Result<(u32, u32)> {
         let copies = replication.map_or(REPLICATION_DEFAULT, u32::from);
         let from = self.from.unwrap_or(copies.min(nodes));
@@ -67,10 +68,10 @@ impl Quorum {
     }
 }
 
-/// Copies of an entry, where there are nodes enough and the namespace does not say.
+/// The replication factor of a namespace that sets none, if there are enough nodes.
 const REPLICATION_DEFAULT: u32 = 3;
 
-/// Nodes of a cluster of one.
+/// The number of nodes that a standalone node checks quorums against.
 pub(crate) const NODES: u32 = 1;
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
-//! The cursors of `SCAN` in strong namespaces. A cursor says where a scan continues, in the 53 bits
-//! that JavaScript has for an integer: in which shard, and behind the key of which digest.
+//! The cursors of `SCAN` in strong namespaces. A cursor encodes where a scan continues, in the 53 bits
+//! that JavaScript has for an integer: the shard, and a digest of the last key examined.
 //!
 //! ```text
 //! shard's place (10 bits) · digest of the last key that was looked at (43 bits; 0: the shard's first key is next)
 //! ```
 //!
-//! Nodes remember the keys of cursors that they have seen, up to a bound. Any other is searched among the keys of its shard, deleted ones included. If it
-//! is not there any more, the scan goes over that shard again: it may return keys twice, but leaves none out.
+//! Nodes remember the keys of cursors that they have seen, up to a bound. Any other key is searched for among the keys of its shard, deleted ones included. If it
+//! no longer exists, the scan restarts that shard: it may return keys twice, but omits none.
 
 use bytes::Bytes;
 use kvorum_catalog::Result;
@@ -18,21 +18,21 @@ use kvorum_leaderless::{CURSOR_BITS, ScanCursors};
 use kvorum_model::ErrorReply;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bits of a key's digest.
+/// The number of bits in a key's digest.
 const DIGEST_BITS: u32 = 43;
 
 const _: () = assert!(SHARDS_MAX as u64 <= 1 << (CURSOR_BITS - DIGEST_BITS), "a number for each shard");
 
-/// A place in a scan.
+/// A position in a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// The shard's place in the namespace.
+    /// The shard's index in the namespace.
     pub(crate) shard: u16,
-    /// The last key of it that was looked at.
+    /// The last key examined in the shard.
     pub(crate) after: Option<Bytes>,
 }
 
-/// What a cursor says.
+/// A decoded cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) shard: u16,
@@ -61,7 +61,8 @@ impl Cursor {
         self.digest == 0
     }
 
-    /// The key of the shard that it names; none if that is gone. Blocks, as long as it takes to go over the shard's keys.
+    /// Finds the key with this cursor's digest, or returns `None` if it no longer exists. Blocks while it
+    /// scans the shard's keys.
     pub(crate) fn search(self, tree: &Tree, snapshot: &Snapshot) -> Result<Option<Bytes>> {
         let view = View::newest().of(snapshot);
         let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, &view, Direction::Forward)?;
@@ -90,12 +91,12 @@ impl Cursors {
         Cursors { random: fastrand::Rng::with_seed(seed), keys: ScanCursors::default() }
     }
 
-    /// A random number, to choose a random key.
+    /// Returns a random number for choosing a random key.
     pub(crate) fn draw(&mut self) -> u64 {
         self.random.u64(..)
     }
 
-    /// The cursor for a place, which is remembered.
+    /// Returns the cursor for a position and remembers its key.
     pub(crate) fn give(&mut self, namespace: u16, index: &Place) -> u64 {
         let number = Cursor::to(index).number();
         if let Some(key) = &index.after {
@@ -104,7 +105,7 @@ impl Cursors {
         number
     }
 
-    /// The key that a cursor names, if it is remembered.
+    /// Returns the key that a cursor refers to, if it is remembered.
     pub(crate) fn key(&self, shard: ShardId, cursor: Cursor) -> Option<Bytes> {
         self.keys.get(shard.namespace, cursor.number())
     }

@@ -1,4 +1,4 @@
-//! How long things take: counters by powers of two of microseconds.
+//! Latency histograms with power-of-two buckets of microseconds.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -6,19 +6,19 @@ use std::time::Duration;
 /// Buckets of [`Durations`].
 const BUCKETS: usize = 32;
 
-/// How many times something took how long.
+/// A histogram of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Durations {
-    /// The first bucket has what took less than a microsecond; each further one what took up to twice as long as that before it; the last one also
-    /// has the rest.
+    /// The counts per bucket. The first bucket holds durations below a microsecond, and each further one
+    /// doubles the upper bound. The last also holds all longer durations.
     pub counts: [u64; BUCKETS],
-    /// All of it together.
+    /// The sum of all durations.
     pub total: Duration,
 }
 
 impl Durations {
-    /// How many there were.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
@@ -32,7 +32,7 @@ pub struct DurationCounter {
 }
 
 impl DurationCounter {
-    /// Something took so long, so many times.
+    /// Records the duration `each`, `times` times.
     pub fn note(&self, each: Duration, times: u64) {
         let nanos = u64::try_from(each.as_nanos()).unwrap_or(u64::MAX);
         let bucket = (nanos / 1000).checked_ilog2().map_or(0, |log| log as usize + 1);
@@ -42,7 +42,7 @@ impl DurationCounter {
         self.nanos.fetch_add(nanos.saturating_mul(times), Relaxed);
     }
 
-    /// What was counted so far.
+    /// Returns the current histogram.
     pub fn read(&self) -> Durations {
         Durations {
             counts: self.counts.each_ref().map(|counter| counter.load(Relaxed)),
@@ -50,22 +50,22 @@ impl DurationCounter {
         }
     }
 
-    /// Forgets it.
+    /// Resets all counts to zero.
     pub fn reset(&self) {
         self.counts.iter().chain([&self.nanos]).for_each(|counter| counter.store(0, Relaxed));
     }
 }
 
-/// For how long something was held up. What several wait for at the same time counts once.
+/// Accumulated waiting time. Overlapping waits count once.
 #[derive(Debug, Default)]
 pub(crate) struct HeldUp {
-    /// Until when a request waits, in nanoseconds of the node's clock.
+    /// The end of the latest wait, in nanoseconds of the node's clock.
     until: AtomicU64,
     nanos: AtomicU64,
 }
 
 impl HeldUp {
-    /// A request waits for so long from now on.
+    /// Records a wait of length `time` that starts at `now`.
     pub(crate) fn note(&self, now: Duration, time: Duration) {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let until = nanos(now.saturating_add(time));

@@ -18,7 +18,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Entries that a range reads ahead at most, and their bytes above which it reads no further.
+/// Read-ahead limits of a range: the maximum number of entries, and the size at which it stops.
 const AHEAD_ENTRIES_MAX: usize = 1024;
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 
@@ -38,16 +38,16 @@ pub struct Entity {
 }
 
 impl Node {
-    /// The available namespace.
+    /// Returns a handle to the available namespace.
     pub fn entity(&self) -> Entity {
         Entity { node: self.clone() }
     }
 }
 
 impl Entity {
-    /// The newest entry of `id`, `None` if there is none.
+    /// Returns the newest entry of `id`, or `None` if there is none.
     ///
-    /// Fails with [`Error::Invalid`] for a quorum that can't be.
+    /// Fails with [`Error::Invalid`] for an impossible quorum.
     pub async fn get(&self, id: &[u8], quorum: Quorum) -> Result<Option<Entry>> {
         if let Some(service) = self.service() {
             return self.get_of_cluster(service, id, quorum).await;
@@ -73,19 +73,21 @@ impl Entity {
         Ok(entry)
     }
 
-    /// Stores `value` under `id`; answers its version once it is durable on `ack` replicas.
+    /// Stores `value` under `id` and returns its version once it is durable on `ack` replicas.
     ///
-    /// Fails as [`Entity::get`], with [`Error::Unknown`] if it may have happened, and with another kind if it surely did not.
+    /// Fails like [`Entity::get`], with [`Error::Unknown`] if the write may have taken effect, and with
+    /// another error if it certainly did not.
     pub async fn put(&self, id: &[u8], value: &[u8], quorum: Quorum) -> Result<u64> {
         self.write(id, Some(value), quorum).await
     }
 
-    /// Deletes `id`, whether it is there or not; as [`Entity::put`].
+    /// Deletes `id`, whether or not it exists. Otherwise like [`Entity::put`].
     pub async fn delete(&self, id: &[u8], quorum: Quorum) -> Result<u64> {
         self.write(id, None, quorum).await
     }
 
-    /// The entries of this node from `start` (inclusive) to `end` (exclusive; `None`: all that follow), in key order, as of now.
+    /// Returns a snapshot of this node's entries from `start` (inclusive) to `end` (exclusive; `None` for no
+    /// bound), in key order.
     pub async fn range(&self, start: &[u8], end: Option<&[u8]>) -> Result<Range> {
         let (node, start) = (self.node.clone(), user_key(start));
         let end = end.map_or_else(|| USER_KEYS_END.to_vec(), user_key);
@@ -93,10 +95,12 @@ impl Entity {
         Ok(self.ranging(Source::Node(sources)))
     }
 
-    /// As [`Entity::range`], but of the whole cluster: of every key the newest entry that any node has, as of when it is read. It shows as much as a
-    /// read of each of its keys with this quorum: at most `from` − `ack` nodes may be silent.
+    /// Like [`Entity::range`], but over the whole cluster: yields each key's newest entry on any node at the
+    /// time it is read. The guarantee is that of reading each key with this quorum: at most `from` − `ack`
+    /// nodes may fail to respond.
     ///
-    /// Fails with [`Error::Invalid`] for a quorum that can't be, and with [`Error::TooFew`], at once or in the middle, if more nodes do not answer.
+    /// Fails with [`Error::Invalid`] for an impossible quorum, and with [`Error::TooFew`], immediately or
+    /// midway, if more nodes do not respond.
     pub async fn range_of_cluster(&self, start: &[u8], end: Option<&[u8]>, quorum: Quorum) -> Result<Range> {
         let Some(service) = self.service() else {
             quorum.check(NODES)?;
@@ -120,7 +124,8 @@ impl Entity {
         self.node.inner.tree(shard_of(NamespaceId::ENTITY, id))
     }
 
-    /// The entry that was found, if it exists, and the sequence that the answer rests on. Blocks, if it has an expiry.
+    /// Returns the entry if it is live, and the sequence that the result depends on. Blocks if the entry has
+    /// an expiry.
     fn entry(&self, found: Found) -> Result<(Option<Entry>, Sequence)> {
         let inner = &*self.node.inner;
         let now = inner.hybrid.expiry_ms(inner.time.now());
@@ -219,7 +224,7 @@ impl Entity {
         }
         let (key, value) = (Bytes::copy_from_slice(id), value.map(Bytes::copy_from_slice));
         let namespace = NamespaceId::ENTITY.id();
-        // What is found there later was written at the same time.
+        // Entries found to be newer than this base are concurrent writes.
         let base = service.base(namespace, id, (ack, from)).await?;
         for left in (0..TRIES).rev() {
             if !inner.hybrid.is_bounded(inner.time.now()) {
@@ -275,7 +280,8 @@ impl Entity {
     }
 }
 
-/// A stream over a range of entries; reads ahead a bounded piece at a time. That of one node reads one snapshot, whatever is written meanwhile.
+/// A stream over a range of entries, with bounded read-ahead. A single-node range reads one snapshot and does
+/// not see concurrent writes.
 pub struct Range {
     entity: Entity,
     /// `None` at the end.
@@ -289,7 +295,7 @@ enum Source {
 }
 
 impl Range {
-    /// The next entry's key and value; `None` at the end. After an error it ends.
+    /// Returns the next key and value, or `None` at the end. The stream ends after an error.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Bytes)>> {
         if let Some(entry) = self.ahead.next() {
             return Some(Ok(entry));
@@ -319,7 +325,7 @@ impl Range {
     }
 }
 
-/// What a range's next piece is made of: entries, what is left, and the sequence that they rest on.
+/// One chunk of a range: its entries, the remaining sources, and the sequence that the entries depend on.
 type Piece = (Vec<(Bytes, Bytes)>, Option<Sources>, Sequence);
 
 /// The trees of a range, each with its next entry.
@@ -362,7 +368,7 @@ impl Sources {
         Ok((entries, Some(self), rests_on))
     }
 
-    /// The entry with the smallest key.
+    /// Removes and returns the entry with the smallest key.
     fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
         let smallest = self.heads.iter().enumerate().min_by(|(_, one), (_, other)| one.0.cmp(&other.0));
         let Some((at, _)) = smallest else { return Ok(None) };

@@ -1,5 +1,6 @@
-//! How many keys have expired on this node. Nothing happens at the moment at which a key expires: its entry is ignored from then on, and removed much
-//! later. So it is counted when it is first come across: by a read, or by the storage engine's background work.
+//! Counts the keys that have expired on this node. Expiry is lazy: an expired entry is ignored and removed
+//! much later. A key is therefore counted when a read or the storage engine's background work first
+//! encounters it.
 
 use crate::namespaces::Table;
 use bytes::Bytes;
@@ -12,37 +13,39 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Entries that reads have counted, and that are remembered until they are removed: a power of two.
+/// The capacity of the table of entries that reads have counted and the engine has not yet removed. Must be a
+/// power of two.
 const REMEMBERED: usize = 1 << 15;
 
-/// Places where one of them may be.
+/// The number of table slots in which a given entry may be stored.
 const PLACES: usize = 4;
 
-/// Of entries that are removed together so many are looked up: others may have been overwritten before they expired.
+/// How many entries of a removed batch are looked up, to estimate the share that was overwritten before it
+/// expired.
 const LOOKED_UP_MAX: usize = 64;
 
 /// Counts keys that have expired, by namespace.
 #[derive(Default)]
 pub(crate) struct ExpiredKeys {
     counts: Mutex<BTreeMap<u16, u64>>,
-    /// What reads have counted; none before the first.
+    /// Digests of the entries that reads have counted. Allocated on first use.
     remembered: OnceLock<Box<[AtomicU64]>>,
     namespaces: OnceLock<Weak<Table>>,
 }
 
-/// An entry in a few bytes; never 0.
+/// Returns a nonzero digest of an entry.
 fn digest(shard: ShardId, key: &[u8], version: Version) -> u64 {
     let place = u64::from(shard.namespace) << 16 | u64::from(shard.index);
     xxh3_64_with_seed(key, version.rotate_left(32) ^ place).max(1)
 }
 
 impl ExpiredKeys {
-    /// From now on the trees of these namespaces can be asked.
+    /// Sets the namespaces whose trees are used for lookups.
     pub(crate) fn follow(&self, namespaces: &Arc<Table>) {
         let _ = self.namespaces.set(Arc::downgrade(namespaces));
     }
 
-    /// A read has found that this entry of a user's key has expired.
+    /// Records that a read found this entry of a user key expired.
     pub(crate) fn found(&self, shard: ShardId, key: &[u8], version: Version) {
         let all = self.remembered.get_or_init(|| (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect());
         let digest = digest(shard, key, version);
@@ -51,14 +54,14 @@ impl ExpiredKeys {
             return;
         }
         let free = places.iter().find(|place| place.load(Relaxed) == 0);
-        // One that was remembered for longer may then be counted again.
+        // An evicted entry may be counted again.
         if let Some(place) = free.or_else(|| places.get((digest >> 32) as usize % PLACES)) {
             place.store(digest, Relaxed);
         }
         self.add(shard.namespace, 1);
     }
 
-    /// Whether a read has counted an entry. It is forgotten, as it is removed now.
+    /// Returns whether a read has counted the entry, and forgets it because it is being removed.
     fn was_found(&self, digest: u64) -> bool {
         let places = self.remembered.get().map(|all| places(all, digest)).unwrap_or_default();
         places.iter().any(|place| place.compare_exchange(digest, 0, Relaxed, Relaxed).is_ok())
@@ -68,22 +71,23 @@ impl ExpiredKeys {
         *self.counts.lock().entry(namespace).or_default() += keys;
     }
 
-    /// How many keys of a namespace have expired.
+    /// Returns the number of expired keys of a namespace.
     pub(crate) fn of(&self, namespace: u16) -> u64 {
         self.counts.lock().get(&namespace).copied().unwrap_or(0)
     }
 
-    /// The same of all namespaces together, dropped ones included.
+    /// Returns the number of expired keys of all namespaces, including dropped ones.
     pub(crate) fn all(&self) -> u64 {
         self.counts.lock().values().sum()
     }
 
-    /// Begins anew.
+    /// Resets the counts.
     pub(crate) fn reset(&self) {
         self.counts.lock().clear();
     }
 
-    /// Whether the tree has a newer entry of the key. What only the disk could tell is in no memtable: it is older.
+    /// Returns whether the tree has a newer entry for the key. An entry that needs a disk read is in no
+    /// memtable, and so is older.
     fn is_overwritten(&self, shard: ShardId, key: &[u8], version: Version) -> bool {
         let namespaces = self.namespaces.get().and_then(Weak::upgrade);
         let tree = namespaces.as_ref().and_then(|all| all.shard(shard)?.tree.get());
@@ -143,7 +147,7 @@ mod tests {
         expired.expired(&tree_name(shard), 1, &other);
         expired.expired("sys", 1, &[(user_key(b"k").into(), 7)]);
         assert_eq!(expired.all(), 1500, "only users' keys count");
-        // A table that went unread names a few of its keys.
+        // A table that was dropped unread reports only a sample of its keys.
         let some: Vec<_> = removed.iter().map(|(key, _)| (key.clone(), 8)).take(10).collect();
         expired.expired(&tree_name(shard), 20_000, &some);
         assert_eq!(expired.all(), 21_500);

@@ -1,10 +1,9 @@
-//! Which keys are being read from the disk for a command that must see their newest state.
+//! Tracks the keys that are being read from disk for commands that must see their newest state.
 //!
-//! Such a command is evaluated under its shards' latches, which are never held over a read of the
-//! disk. So it stops, the keys are read without latches, and it is evaluated again. A record read
-//! in between is the newest unless the key was written meanwhile, and that is what is noted here.
-//! The trees don't show it: the newer write may have gone to a table, and out of the cache,
-//! already.
+//! Such a command is evaluated under its shards' latches, which are never held across a disk read. The
+//! evaluation therefore stops, the keys are read without latches, and the command is evaluated again. A
+//! record read in between is the newest unless the key was written meanwhile, which this module detects. The
+//! trees cannot: the newer write may already have been flushed and evicted from the cache.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
@@ -21,23 +20,24 @@ pub(crate) struct Fetching {
 struct Interest {
     readers: usize,
     writes: u64,
-    /// Made when it is first asked for.
+    /// Created on first use.
     turn: Option<Arc<Turn>>,
 }
 
-/// Lets the readers of many elements of one collection read one after the other.
+/// Serializes large reads of the elements of one collection.
 #[derive(Default)]
 pub(crate) struct Turn {
     lock: Mutex<()>,
     /// Whether the holder is asking for memory.
     is_asking: AtomicBool,
-    /// How often a waiter went on waiting.
+    /// How often a waiter timed out and continued to wait.
     #[cfg(test)]
     waits: std::sync::atomic::AtomicU64,
 }
 
 impl Turn {
-    /// Waits for those before as long as they read, and looks at them `every` so often. `None`: one of them waits for memory, perhaps for the caller's.
+    /// Waits for the lock, checking on its holder at intervals of `every`. Returns `None` if the holder is
+    /// waiting for memory, which the caller may be holding.
     pub(crate) fn take(&self, every: Duration) -> Option<MutexGuard<'_, ()>> {
         loop {
             let held = self.lock.try_lock_for(every);
@@ -49,7 +49,7 @@ impl Turn {
         }
     }
 
-    /// Asks for memory, which may take long.
+    /// Runs `ask`, a request for memory that may take long, and marks the holder as waiting meanwhile.
     pub(crate) fn asking<T>(&self, ask: impl FnOnce() -> T) -> T {
         self.is_asking.store(true, Relaxed);
         let answer = ask();
@@ -59,7 +59,7 @@ impl Turn {
 }
 
 impl Fetching {
-    /// Notes the interest of one reader; answers the mark that [`is_newest`](Fetching::is_newest) wants.
+    /// Registers a reader of `key` and returns the mark to pass to [`is_newest`](Fetching::is_newest).
     pub(crate) fn begin(&mut self, key: &[u8]) -> u64 {
         if let Some(interest) = self.keys.get_mut(key) {
             interest.readers += 1;
@@ -69,12 +69,12 @@ impl Fetching {
         0
     }
 
-    /// What the readers of a key hold, one after the other, to read many of its elements.
+    /// Returns the lock that serializes large reads of the key's elements.
     pub(crate) fn turn(&mut self, key: &[u8]) -> Option<Arc<Turn>> {
         Some(Arc::clone(self.keys.get_mut(key)?.turn.get_or_insert_default()))
     }
 
-    /// Ends the interest of one reader.
+    /// Unregisters one reader of `key`.
     pub(crate) fn end(&mut self, key: &[u8]) {
         if let Some(interest) = self.keys.get_mut(key) {
             interest.readers -= 1;
@@ -84,7 +84,7 @@ impl Fetching {
         }
     }
 
-    /// Whether a reader is interested in the key.
+    /// Returns whether the key has a registered reader.
     pub(crate) fn is_wanted(&self, key: &[u8]) -> bool {
         !self.keys.is_empty() && self.keys.contains_key(key)
     }
@@ -139,7 +139,8 @@ mod tests {
         assert!(fetching.is_empty());
     }
 
-    // Readers gave up waiting after half a second. Where one read took longer, as across millions of tombstones, all of them made it at once.
+    // Regression test: readers gave up waiting after half a second, so a slower read, such as across millions
+    // of tombstones, was run by all of them at once.
     #[test]
     fn a_turn_is_awaited_until_its_holder_asks_for_memory() {
         let turn = Turn::default();
@@ -147,7 +148,7 @@ mod tests {
         assert!(turn.asking(|| turn.take(Duration::ZERO).is_none()));
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| turn.take(Duration::ZERO).is_some());
-            // The holder reads on, while the waiter's time runs out again and again.
+            // The holder keeps reading while the waiter times out repeatedly.
             while turn.waits.load(Relaxed) < 100 && !waiter.is_finished() {
                 std::thread::yield_now();
             }

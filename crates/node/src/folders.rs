@@ -1,7 +1,9 @@
-//! The keys of a namespace as folders: of keys that have more than the prefix in common, up to a delimiter, only that much is told.
+//! Lists the keys of a namespace as folders: keys that share the text between the prefix and the next
+//! delimiter are reported as one entry.
 //!
-//! A shard's keys are sorted. So a folder costs at most one seek in each shard, however many keys it has: the next seek goes behind it. A folder of few
-//! keys is passed step by step, as a seek takes as long as many steps. The parts of all shards are merged up to the place that each of them has reached.
+//! A shard's keys are sorted, so a folder of any size costs at most one seek per shard, which skips past it.
+//! Small folders are stepped through instead, because a seek costs as much as many steps. The results of all
+//! shards are merged up to the key that all of them have reached.
 
 use crate::walk::Walk;
 use bytes::Bytes;
@@ -11,22 +13,22 @@ use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
 use kvorum_model::{Reply, parse_u64};
 use std::collections::BTreeMap;
 
-/// Keys that a shard looks at for one page, at most: folders may be full of keys that have expired.
+/// The maximum number of keys that a shard examines for one page. Folders may be full of expired keys.
 const LOOKED_AT_MAX: u64 = 100_000;
 
-/// Keys of a folder that are passed by before a seek goes behind it.
+/// How many keys of a folder are stepped over before a seek skips the rest.
 const STEPS_MAX: u32 = 64;
 
-/// What is to be listed.
+/// The parameters of a folder listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FolderQuery {
-    /// Only keys that begin so.
+    /// Only keys with this prefix are listed.
     pub prefix: Bytes,
-    /// The end of a folder's name; empty: there are no folders.
+    /// The delimiter that ends a folder's name. If empty, there are no folders.
     pub delimiter: Bytes,
     /// Where to begin: [`FolderPage::next`] of the page before, or empty.
     pub from: Bytes,
-    /// Folders and keys of a page, at most.
+    /// The maximum number of folders and keys per page.
     pub entries_max: u32,
 }
 
@@ -34,24 +36,24 @@ pub struct FolderQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct FolderPage {
-    /// Folders and keys; fewer than were asked for, or none, if many keys had to be passed over.
+    /// Folders and keys. There may be fewer than requested, or none, if many keys had to be skipped.
     pub entries: Vec<FolderEntry>,
     /// Where the next page begins; `None`: this was the last.
     pub next: Option<Bytes>,
-    /// Entries of the shards that were looked at; those of a folder behind its first key are not counted.
+    /// The number of entries examined in all shards. Only the first key of a folder is counted.
     pub looked_at: u64,
 }
 
 /// A folder or a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FolderEntry {
-    /// What its keys have in common, with the delimiter.
+    /// The common prefix of the folder's keys, including the delimiter.
     Folder(Bytes),
-    /// A key, and what the listing knows of it: in available namespaces nothing.
+    /// A key and its metadata, which is `None` in available namespaces.
     Key(Bytes, Option<KeyFacts>),
 }
 
-/// What is known of a key without its value.
+/// The metadata of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyFacts {
@@ -63,11 +65,11 @@ pub struct KeyFacts {
     pub version: u64,
 }
 
-/// What one shard has of a page.
+/// One shard's contribution to a page.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Part {
     pub(crate) entries: Vec<FolderEntry>,
-    /// All before this is told; `None`: all is.
+    /// The entries are complete up to this key, exclusive. `None` if the shard has no more.
     pub(crate) upto: Option<Bytes>,
     pub(crate) looked_at: u64,
 }
@@ -82,7 +84,7 @@ impl FolderQuery {
             Some(at) => FolderEntry::Folder(Bytes::copy_from_slice(
                 key.get(..self.prefix.len() + at + length).unwrap_or(key),
             )),
-            // Not a part of the block that it was read from.
+            // Copy the key so that it does not pin the block it was read from.
             None => FolderEntry::Key(Bytes::copy_from_slice(key), facts),
         }
     }
@@ -92,7 +94,7 @@ impl FolderQuery {
         self.from.clone().max(self.prefix.clone())
     }
 
-    /// Reads what a shard has of the page. Blocks.
+    /// Reads one shard's contribution to the page. Blocks.
     pub(crate) fn read(&self, tree: &Tree, snapshot: &Snapshot, walk: &mut Walk<'_>) -> Result<Part> {
         let mut part = Part::default();
         let end = end_of_prefix(&user_key(&self.prefix)).unwrap_or_else(|| USER_KEYS_END.to_vec());
@@ -104,7 +106,7 @@ impl FolderQuery {
             }
             let bounds = &first[..]..&end[..];
             let view = View::newest().of(snapshot);
-            // Where the last folder ends, and how many of its keys were passed by.
+            // The end of the last folder, and the number of its keys stepped over.
             let mut folder: Option<(Bytes, u32)> = None;
             for entry in tree.range(bounds, &view, Direction::Forward)?.keys_only() {
                 let (key, found) = entry?;
@@ -139,7 +141,7 @@ impl FolderQuery {
         Ok(part)
     }
 
-    /// Puts the parts of all shards together.
+    /// Merges the parts of all shards into a page.
     pub(crate) fn merge(&self, parts: Vec<Part>) -> FolderPage {
         let upto = parts.iter().filter_map(|part| part.upto.clone()).min();
         let looked_at = parts.iter().map(|part| part.looked_at).sum();
@@ -161,7 +163,7 @@ impl FolderQuery {
     }
 }
 
-/// The first key that can follow another one.
+/// Returns the smallest key greater than `key`.
 pub(crate) fn behind(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
@@ -173,14 +175,14 @@ impl KeyFacts {
 }
 
 impl FolderEntry {
-    /// The key, or what the keys of the folder have in common.
+    /// Returns the key, or the common prefix of the folder's keys.
     pub fn name(&self) -> &Bytes {
         match self {
             FolderEntry::Folder(name) | FolderEntry::Key(name, _) => name,
         }
     }
 
-    /// The first key that can follow; `None`: none can.
+    /// Returns the smallest key after this entry, or `None` if there is none.
     pub(crate) fn end(&self) -> Option<Bytes> {
         match self {
             FolderEntry::Folder(name) => end_of_prefix(name).map(Bytes::from),
@@ -228,7 +230,7 @@ impl FolderEntry {
 }
 
 impl Part {
-    /// As nodes tell it each other: the end or nil, how many were looked at, then the entries.
+    /// Encodes the part for another node: `upto` or nil, the number of examined entries, then the entries.
     pub(crate) fn into_reply(self) -> Reply {
         let looked_at = i64::try_from(self.looked_at).unwrap_or(i64::MAX);
         let head = [self.upto.map_or(Reply::Nil, Reply::Bulk), Reply::Integer(looked_at)];
@@ -289,10 +291,10 @@ mod tests {
         let all =
             merge(vec![part(vec![folder("b:"), key("c")], None), part(vec![key("a"), folder("b:")], None)]);
         assert_eq!(all, (vec![key("a"), folder("b:"), key("c")], None));
-        // One has stopped at `b`, so what the other has behind it may not be all.
+        // One shard stopped at `b`, so the other's entries after `b` may be incomplete.
         let cut = merge(vec![part(vec![key("a")], Some("b")), part(vec![key("a1"), key("x")], None)]);
         assert_eq!(cut, (vec![key("a"), key("a1")], Some("b".into())));
-        // It stopped within a folder that the other has told.
+        // One shard stopped within a folder that the other reported.
         let within = merge(vec![part(vec![], Some("b:7")), part(vec![folder("b:")], None)]);
         assert_eq!(within, (vec![folder("b:")], Some("b;".into())));
         let full = merge(vec![part(vec![key("a"), key("b")], None), part(vec![key("c"), key("d")], None)]);

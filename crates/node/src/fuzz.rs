@@ -1,4 +1,5 @@
-//! Readers of bytes that other nodes send, one function for each format: they answer errors and never panic. `fuzz/` runs them with libFuzzer.
+//! Fuzz targets for the decoders of peer messages, one per format. Decoders must return errors and never
+//! panic. `fuzz/` runs the targets with libFuzzer.
 
 use crate::pubsub::wire as pubsub;
 use crate::route;
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use kvorum_replica as shard;
 use kvorum_transport as transport;
 
-/// A target: its name, as in `fuzz/`, and what it does with bytes.
+/// A fuzz target: its name in `fuzz/`, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
@@ -38,14 +39,14 @@ mod tests {
     use super::*;
     use std::path::{Path, PathBuf};
 
-    /// Changes of each file of the corpus that are tried; `SEEDS=n` tries more.
+    /// The number of mutations tried per corpus file. `SEEDS=n` overrides it.
     const CHANGES: u64 = 500;
 
     fn corpus(target: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
     }
 
-    /// Flips, overwrites, cuts, doubles: a few at once.
+    /// Applies a few random mutations: flips, overwrites, truncations and duplications.
     fn change(bytes: &mut Vec<u8>, dice: &mut fastrand::Rng) {
         for _ in 0..dice.u8(1..5) {
             let at = dice.usize(..=bytes.len());
@@ -87,7 +88,7 @@ mod tests {
         }
     }
 
-    /// Those of which there is one of each kind.
+    /// Returns the corpus files of the targets that have one file per message kind.
     fn files() -> Vec<(&'static str, String, Vec<u8>)> {
         [route::corpus(), shard::corpus()].concat()
     }
@@ -101,7 +102,7 @@ mod tests {
         }
     }
 
-    /// Writes the corpus anew: `cargo test -p kvorum-node write_corpus -- --ignored`.
+    /// Regenerates the corpus: `cargo test -p kvorum-node write_corpus -- --ignored`.
     #[test]
     #[ignore = "it writes into the repository"]
     fn write_corpus() {

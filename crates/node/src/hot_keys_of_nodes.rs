@@ -1,4 +1,5 @@
-//! The keys that are used most, of this node and of all nodes of its cluster: each counts what it executes, which is mostly what it leads.
+//! The most accessed keys of this node and of its cluster. Each node counts the commands that it executes,
+//! which are mostly those of the shards that it leads.
 //!
 //! ```text
 //! question := version 4 (1)                             a call on the `Forward` channel
@@ -19,10 +20,10 @@ use serde::{Deserialize, Serialize};
 
 const QUESTION: u8 = 4;
 
-/// Keys that a node tells others.
+/// The maximum number of keys that a node reports to others.
 const TOLD_KEYS_MAX: usize = 128;
 
-/// A key that is used much.
+/// A frequently accessed key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HotKeyRow {
@@ -38,19 +39,19 @@ pub struct HotKeyRow {
     pub writes: u64,
     /// Bytes of these commands and their replies.
     pub bytes: u64,
-    /// Accesses that there may have been on top of these.
+    /// An upper bound on additional accesses that were not counted.
     pub error: u64,
-    /// The name of the node that says so; `None`: a node without a cluster.
+    /// The name of the reporting node, or `None` for a node without a cluster.
     pub node: Option<String>,
 }
 
-/// The keys that are used most in a cluster.
+/// The most accessed keys of a cluster.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct HotKeys {
-    /// The keys, those that are used most first.
+    /// The keys, most accessed first.
     pub keys: Vec<HotKeyRow>,
-    /// Nodes that did not tell theirs.
+    /// The nodes that did not report their keys.
     pub silent: Vec<SilentNode>,
 }
 
@@ -60,12 +61,12 @@ pub struct HotKeys {
 pub struct SilentNode {
     /// Its name.
     pub name: String,
-    /// Why.
+    /// Why the request failed.
     pub reason: String,
 }
 
 impl Node {
-    /// The keys that this node uses most, most used first.
+    /// Returns this node's most accessed keys, most accessed first.
     pub fn hot_keys(&self, keys_max: usize) -> Vec<HotKeyRow> {
         let inner = &*self.inner;
         let (accesses, now_ms): (&Accesses, _) = (&inner.accesses, inner.time.now());
@@ -75,7 +76,7 @@ impl Node {
         let row = |(namespace, key, counts): (_, _, Counts)| {
             let per_second = (counts.accesses() * 1000).div_ceil(span_ms);
             let Counts { reads, writes, bytes, error } = counts;
-            // One that was dropped has no name.
+            // Skip keys of dropped namespaces, which have no name.
             Some(HotKeyRow {
                 namespace: name(namespace)?,
                 key,
@@ -95,7 +96,7 @@ impl Node {
         self.inner.accesses.reset(self.inner.time.now());
     }
 
-    /// The keys that all nodes use most. Waits for a second at most.
+    /// Returns the most accessed keys of all nodes. Waits for at most a second.
     pub async fn hot_keys_of_cluster(&self, keys_max: usize) -> HotKeys {
         let mut found = HotKeys { keys: self.hot_keys(keys_max), silent: Vec::new() };
         if let Some(cluster) = self.inner.cluster.get() {
@@ -127,7 +128,7 @@ pub(crate) fn is_question(body: &[u8]) -> bool {
     body == [QUESTION]
 }
 
-/// The answer to another node.
+/// Encodes this node's hot keys for another node.
 pub(crate) fn answer(node: &Node) -> Result<Bytes, String> {
     let keys = serde_json::to_vec(&node.hot_keys(TOLD_KEYS_MAX));
     keys.map(Bytes::from).map_err(|error| error.to_string())

@@ -1,4 +1,4 @@
-//! What a reader without latches holds to learn whether its key is written meanwhile.
+//! Lets a reader that holds no latch detect concurrent writes to its key.
 
 use crate::fetching::Fetching;
 use crate::local_store::LocalStore;
@@ -6,13 +6,15 @@ use kvorum_catalog::ShardId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A long read that waits for another one of the same collection looks so often whether that is waiting for memory.
+/// How often a long read that waits for another read of the same collection checks whether that read is
+/// waiting for memory.
 const TURN_LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Is told the bytes that were read so far, and says whether to continue. It may wait for memory.
+/// A callback that receives the number of bytes read so far and returns whether to continue. It may wait for
+/// memory.
 pub(crate) type GoesOn<'g> = &'g mut dyn FnMut(u64) -> bool;
 
-/// An interest in the writes of a key, ended when dropped.
+/// A registration for writes to a key, removed on drop.
 pub(crate) struct Interest {
     local: Arc<LocalStore>,
     pub(crate) shard: ShardId,
@@ -21,7 +23,7 @@ pub(crate) struct Interest {
 }
 
 impl Interest {
-    /// An interest in a key of a shard, whose latch is held.
+    /// Registers for writes to `key`. The caller holds the shard's latch.
     pub(crate) fn begin(
         local: &Arc<LocalStore>,
         shard: ShardId,
@@ -31,8 +33,9 @@ impl Interest {
         Interest { local: Arc::clone(local), shard, key: key.to_vec(), mark: fetching.begin(key) }
     }
 
-    /// Does a long read of the key's elements when no other one goes on; `None` if the key was written until then, so that nothing would come of it. Where
-    /// many clients need the same elements to change them, as at the end of a set that they pop, the first one does it for all.
+    /// Runs a long read of the key's elements once no other is in progress. Returns `None` if the key was
+    /// written meanwhile, which would make the result useless. When many clients need the same elements, as
+    /// when they pop from one end of a set, the first read serves them all.
     pub(crate) fn in_turn<T>(&self, goes_on: GoesOn<'_>, read: impl FnOnce(GoesOn<'_>) -> T) -> Option<T> {
         let Some(shard) = self.local.shard(self.shard) else { return Some(read(goes_on)) };
         let Some(turn) = shard.latch().fetching.turn(&self.key) else { return Some(read(goes_on)) };

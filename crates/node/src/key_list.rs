@@ -1,5 +1,5 @@
-//! `KEYS` outside of transactions: its reply begins with the number of keys, so they are counted first, then read page by page from the same
-//! snapshot. However many they are, a page of them is in memory.
+//! `KEYS` outside transactions. The reply starts with the number of keys, so they are first counted and then
+//! read page by page from the same snapshot. Only one page is in memory at a time.
 
 use crate::execute::commit;
 use crate::keyspace::Reading;
@@ -15,7 +15,7 @@ use kvorum_engine::{Sequence, Snapshot};
 use kvorum_model::{ErrorReply, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 
-/// Bytes of a page, with what a key takes beside its own.
+/// The size of a page in bytes, including per-key overhead.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The keys of a namespace that match a pattern, as they were at one moment.
@@ -28,7 +28,7 @@ pub struct KeyList {
     index: Place,
 }
 
-/// Behind a key of a shard, or at its beginning.
+/// A position in a shard: after a key, or at the start.
 #[derive(Default, Clone)]
 struct Place {
     shard: u16,
@@ -49,7 +49,7 @@ impl KeyList {
         Ok(KeyList { node: node.clone(), reading, pattern, snapshot, rests_on, index: Place::default() })
     }
 
-    /// How many they are, and the first of them. Looks at all; blocks.
+    /// Returns the total number of keys and the first page. Scans all keys; blocks.
     pub fn begin(&mut self) -> Result<(usize, Vec<Bytes>)> {
         let (first, mut expired) = self.read()?;
         let (mut rest, mut count) = (self.index.clone(), first.len());
@@ -65,12 +65,12 @@ impl KeyList {
         Ok((count, first))
     }
 
-    /// Set if the list depends on writes that are not durable yet: it may not be sent before.
+    /// Returns the commit to await before sending the list, if it depends on writes that are not durable yet.
     pub fn commit(&self) -> Option<Commit> {
         commit(&self.node.inner, self.rests_on, self.node.durability())
     }
 
-    /// Those that follow; none after the last. Blocks.
+    /// Returns the next page, which is empty at the end. Blocks.
     pub fn next_page(&mut self) -> Result<Vec<Bytes>> {
         self.read().map(|(keys, _)| keys)
     }
@@ -87,7 +87,8 @@ impl KeyList {
         Ok((keys, expired))
     }
 
-    /// Calls `each` with the keys from a place on, which moves along. Answers the latest expiry that hid one.
+    /// Calls `each` with the matching keys from `index` on, advancing `index`. Returns the latest expiry that
+    /// hid a key.
     fn walk(&self, index: &mut Place, mut each: impl FnMut(&[u8]) -> ControlFlow<()>) -> Result<Option<u64>> {
         let (inner, prefix) = (&*self.node.inner, literal_prefix(&self.pattern));
         let mut walk = self.reading.walk(&self.snapshot);

@@ -1,5 +1,5 @@
-//! Commands that look at all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`. They
-//! stream one snapshot, where waiting does no harm.
+//! Commands over all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They stream one snapshot
+//! on a thread that may block.
 
 use crate::cursor::{Cursor, Cursors, Place};
 use crate::execute::AllSeen;
@@ -16,18 +16,18 @@ use kvorum_sync::OpId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Keys that one `SCAN` looks at, at most, whatever its `COUNT`.
+/// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
 pub(crate) const SCAN_COUNT_MAX: u64 = 100_000;
 
-/// What is to be read.
+/// A parsed keyspace command.
 #[derive(Debug)]
 pub(crate) struct Reading {
     pub(crate) namespace: NamespaceId,
     kind: Kind,
-    /// Keys that are not to be counted or listed: what a transaction has changed so far.
+    /// Keys to exclude because the enclosing transaction has changed them.
     pub(crate) hidden: BTreeSet<Vec<u8>>,
     now_ms: u64,
-    /// Of a leader: the item that comes next in the shard.
+    /// On a leader: the op id of the shard's next item.
     pub(crate) next: Option<OpId>,
 }
 
@@ -43,19 +43,19 @@ enum Kind {
         pattern: Vec<u8>,
     },
     DbSize,
-    /// From these dice.
+    /// The seed for the random choice.
     RandomKey {
         seed: u64,
     },
 }
 
-/// What was read.
+/// The result of a keyspace command.
 pub(crate) struct Scanned {
     pub(crate) answer: Answer,
     pub(crate) seen: AllSeen,
     /// As [`Reading::hidden`].
     pub(crate) hidden: BTreeSet<Vec<u8>>,
-    /// What has expired was judged by this time.
+    /// The time against which expiry was checked.
     pub(crate) now_ms: u64,
 }
 
@@ -81,7 +81,7 @@ impl Answer {
 }
 
 impl Reading {
-    /// The reading that a request asks for. What has expired is judged by `now_ms`.
+    /// Parses a request. Expiry is checked against `now_ms`.
     pub(crate) fn parse(
         cursors: &Mutex<Cursors>,
         kind: Keyspace,
@@ -98,8 +98,8 @@ impl Reading {
         Ok(Reading { namespace, kind, hidden: BTreeSet::new(), now_ms, next: None })
     }
 
-    /// Adds a key that a transaction has put, if the answer is to have it. It is not among what the
-    /// trees gave, but for pages: later ones may bring it again.
+    /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
+    /// but later pages of a `SCAN` may return it again.
     pub(crate) fn add(&self, answer: &mut Answer, key: &[u8], tag: u8) {
         match (answer, &self.kind) {
             (Answer::Count(count), _) => *count += 1,
@@ -124,7 +124,7 @@ impl Reading {
         Some(ScanOptions { cursor: cursor.number(), pattern, count: *count, type_name })
     }
 
-    /// The time by which it judges what has expired.
+    /// Returns the time against which expiry is checked.
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -134,7 +134,7 @@ impl Reading {
         matches!(self.kind, Kind::Scan { .. })
     }
 
-    /// The answer for a namespace without keys.
+    /// Returns the result for an empty namespace.
     pub(crate) fn empty(&self) -> Answer {
         match self.kind {
             Kind::Scan { .. } => Answer::Page(0, Vec::new()),
@@ -149,7 +149,7 @@ impl Reading {
         Walk::new(snapshot, self.namespace.mode(), self.now_ms, &self.hidden)
     }
 
-    /// Reads. Blocks.
+    /// Executes the command on a new snapshot. Blocks.
     pub(crate) fn run(self, local: &LocalStore) -> Result<Scanned> {
         let snapshot = local.store.snapshot();
         let mut walk = self.walk(&snapshot);
@@ -199,7 +199,7 @@ impl Reading {
     }
 }
 
-/// Where a scan continues.
+/// Resolves a cursor to the position at which the scan continues.
 fn place(local: &LocalStore, namespace: NamespaceId, cursor: Cursor, snapshot: &Snapshot) -> Result<Place> {
     let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
     let mut after = local.cursors.lock().key(shard, cursor);
@@ -212,7 +212,7 @@ fn place(local: &LocalStore, namespace: NamespaceId, cursor: Cursor, snapshot: &
     Ok(Place { shard: cursor.shard, after })
 }
 
-/// Keys of a hash slot in this node's tree, at most `max`. Blocks.
+/// Returns up to `max` keys of a hash slot from this node's tree. Blocks.
 pub(crate) fn keys_in_slot(
     local: &LocalStore,
     namespace: NamespaceId,

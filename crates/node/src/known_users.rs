@@ -1,4 +1,4 @@
-//! The users of the server's clients, as a node knows them.
+//! A node's cached copy of the user accounts.
 
 use kvorum_catalog::users::Users;
 use kvorum_control::Control;
@@ -10,18 +10,18 @@ use tokio::sync::watch;
 /// The users that a node knows.
 pub(crate) struct KnownUsers {
     pub(crate) known: RwLock<Arc<Users>>,
-    /// Held while they are changed.
+    /// Held while the users are being changed.
     pub(crate) changing: Mutex<()>,
     /// The version that is in the store.
     pub(crate) stored: AtomicU64,
-    /// Tells of changes on a node alone.
+    /// Notifies of changes on a node without a cluster.
     pub(crate) changed: watch::Sender<u64>,
     /// Set on a node of a cluster, whose map has the users.
     pub(crate) control: OnceLock<Control>,
 }
 
 impl KnownUsers {
-    /// As the store has them.
+    /// Creates the cache from the users in the store.
     pub(crate) fn new(users: Users) -> KnownUsers {
         KnownUsers {
             stored: AtomicU64::new(users.version),
@@ -32,7 +32,7 @@ impl KnownUsers {
         }
     }
 
-    /// From here on the map of a cluster has the users.
+    /// Makes the cluster map the source of users.
     pub(crate) fn follow(&self, control: Control) {
         let _ = self.control.set(control);
     }
@@ -41,7 +41,7 @@ impl KnownUsers {
     pub(crate) fn newest(&self) -> Arc<Users> {
         let known = Arc::clone(&self.known.read());
         let Some(map) = self.control.get().map(Control::map) else { return known };
-        // After a start the map may be behind the store for a moment.
+        // After a restart the map may briefly lag the store.
         if map.users.version <= known.version {
             return known;
         }

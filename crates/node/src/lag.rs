@@ -1,4 +1,4 @@
-//! How long other members have been behind the shards that this node leads. It is looked at once a second.
+//! Tracks the replication lag of followers in the shards that this node leads. Sampled once a second.
 
 use kvorum_catalog::ShardId;
 use kvorum_sync::StoreId;
@@ -6,38 +6,39 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How far a member is behind a shard.
+/// One sample of a replica's lag in a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) shard: ShardId,
     pub(crate) store: StoreId,
-    /// Whether it has all but what is on its way to it.
+    /// Whether the replica has all items except those in flight.
     pub(crate) is_caught_up: bool,
     /// Items that it has not acknowledged.
     pub(crate) lacks: u64,
 }
 
-/// The greatest lags, by namespace and node: for how long, and how many items. They may be those of different shards.
+/// The maximum lag per namespace and node, in time and in items. The two maxima may come from different
+/// shards.
 pub(crate) type Worst = BTreeMap<(u16, StoreId), (Duration, u64)>;
 
-/// What was seen at the last look.
+/// The lags as of the last sample.
 #[derive(Default)]
 pub(crate) struct Lags(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Since when a member has lacked more than what is on its way to it.
+    /// Since when each replica has lacked more than the items in flight.
     behind: BTreeMap<(ShardId, StoreId), Duration>,
     worst: Worst,
 }
 
 impl Lags {
-    /// The greatest lags at the last look.
+    /// Returns the maximum lags of the last sample.
     pub(crate) fn worst(&self) -> Worst {
         self.0.lock().worst.clone()
     }
 
-    /// Takes in how far the members of the shards that this node leads are.
+    /// Records a sample of the replicas of the shards that this node leads.
     pub(crate) fn look(&self, now: Duration, members: &[Seen]) {
         let mut state = self.0.lock();
         let before = std::mem::take(&mut *state);

@@ -1,8 +1,9 @@
-//! A Kvorum node: routing, shard runtimes, and what joins nodes together.
+//! A Kvorum node: command execution, routing, shard runtimes and cluster membership.
 //!
-//! A [`Node`] alone is a cluster of one. It executes the commands of `kvorum_model` ([`Node::execute`], [`Node::transaction`]) on strong
-//! namespaces and speaks for the available one ([`Node::entity`]). Nothing here waits for a disk on the caller's thread, except where it says so:
-//! what needs one comes back as a [`Prefetch`], and replies that rest on undurable writes come with a [`Commit`].
+//! A standalone [`Node`] is a cluster of one. It executes the commands of `kvorum_model` ([`Node::execute`],
+//! [`Node::transaction`]) on strong namespaces and serves the available one ([`Node::entity`]). No function
+//! blocks on the disk unless it is documented to: work that needs the disk is returned as a [`Prefetch`], and
+//! replies that depend on writes that are not yet durable come with a [`Commit`].
 #![forbid(unsafe_code)]
 
 mod answering;
@@ -10,7 +11,7 @@ mod available;
 pub mod backup;
 mod candidates;
 mod census;
-/// TLS configurations that follow their files, and the reading of certificates and keys.
+/// TLS configurations that reload when their files change, and readers for certificates and keys.
 pub mod certificates {
     pub use kvorum_transport::pem::{ends, read_authorities, read_certificates, read_key};
     pub use kvorum_transport::{CertificateStatus, Certificates, Checked, FromFiles, NameField, names};

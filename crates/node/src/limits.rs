@@ -1,8 +1,7 @@
-//! What a node takes at once, in bytes. Some of it follows from its memory. The rest derives from
-//! what a message between nodes may have: whatever a leader accepts must reach the other members,
-//! in every way that it may have to go: as an item, in the basis of a new epoch, as a piece of a
-//! transfer. Nodes of one cluster may have different memory settings, so a member takes what the
-//! others have, whatever its own settings are.
+//! Size limits of a node. Some derive from its memory, the rest from the maximum size of a peer message:
+//! anything that a leader accepts must reach the other replicas as an item, in the basis of a new epoch, or
+//! as a chunk of a transfer. Nodes of one cluster may have different memory settings, so a replica accepts
+//! data from other replicas regardless of its own settings.
 
 use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
@@ -11,43 +10,45 @@ use kvorum_model::{Effect, Effects, ElementChanges, PackedLimits, Reply, Stop, s
 use kvorum_replica::{STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 use kvorum_transport::FRAME_BYTES_MAX;
 
-/// What the store adds to each write, in bytes, at most.
+/// The store's maximum overhead per write, in bytes.
 const WRITE_OVERHEAD_BYTES: u64 = 36;
 
-/// What a message has beside keys and values: its fields, the names of other items, other messages
-/// in front of it.
+/// The room in a message for everything but keys and values: its fields, the ids of other items, and
+/// preceding messages.
 const FIELDS_BYTES_MAX: usize = 2 << 20;
 
-/// Keys and values of an item, with what is added to each of them.
+/// The maximum size of an item's keys and values, including per-write overhead.
 pub(crate) const ITEM_BYTES_MAX: u64 = (FRAME_BYTES_MAX - FIELDS_BYTES_MAX) as u64;
 
-/// The longest value of an item: with its key it has a place in one.
+/// The maximum size of a value, chosen so that it fits in an item with its key.
 const VALUE_BYTES_MAX: u64 = ITEM_BYTES_MAX - (1 << 20);
 
-/// Replies to what one node asks of another.
+/// The maximum size of the replies to one forwarded request.
 pub(crate) const REPLIES_BYTES_MAX: u64 = (FRAME_BYTES_MAX - FIELDS_BYTES_MAX) as u64;
 
-/// Commands of one shard are answered in several goes where the replies take more than this.
+/// The commands of one shard are answered in several rounds if their replies exceed this size.
 pub(crate) const REPLIES_AT_ONCE_BYTES: u64 = 1 << 20;
 
-/// Commands that go to another node in one message, unless a single one is larger: so that as many
-/// replies find their place.
+/// The maximum size of the commands forwarded in one message, unless a single command is larger. This leaves
+/// room for their replies.
 pub(crate) const ASK_BYTES_MAX: usize = 16 << 20;
 
-/// The replies to one command may have so much, however little memory there is.
+/// The lower bound of the reply size limit, regardless of memory.
 const REPLY_BYTES_MIN: u64 = 8 << 20;
 
-/// Replies of so many bytes end a call: the rest is executed when they have been sent.
+/// A call returns once its replies reach this size. The remaining requests are executed after those replies
+/// have been sent.
 pub(crate) const REPLIES_BYTES: u64 = 1 << 20;
 
-/// Keys that a command takes as one at most, as many as a batch of HTTP has operations.
+/// The maximum number of keys that a command handles atomically. Equal to the operation limit of an HTTP
+/// batch.
 pub(crate) const KEYS_AS_ONE_MAX: usize = 10_000;
 
-/// Keys that a script that takes long may read, and as many it may write. Under the latches of their shards each is looked up once more, in about a
-/// microsecond.
+/// The maximum number of keys that a long-running script may read, and also that it may write. Each is looked
+/// up again under the shard latches, which takes about a microsecond.
 pub(crate) const LONG_SCRIPT_KEYS_MAX: usize = 100_000;
 
-/// What all scripts take that a node remembers for `EVALSHA`.
+/// The maximum total size of the scripts cached for `EVALSHA`.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(STAGED_BYTES_MAX >= 4 * (WINDOW_BYTES_MAX + ITEM_BYTES_MAX as usize));
@@ -55,7 +56,7 @@ const _: () = assert!(VALUE_BYTES_MAX + 4 * USER_KEY_BYTES_MAX as u64 <= ITEM_BY
 const _: () = assert!(VALUE_BYTES_MAX < REPLIES_BYTES_MAX && REPLIES_AT_ONCE_BYTES < REPLIES_BYTES_MAX);
 const _: () = assert!(ASK_BYTES_MAX < FRAME_BYTES_MAX);
 
-/// Adds up how long replies are.
+/// A running total of reply sizes.
 #[derive(Default)]
 pub(crate) struct Length {
     counted: usize,
@@ -63,7 +64,8 @@ pub(crate) struct Length {
 }
 
 impl Length {
-    /// Whether these, of which some may have been counted before, are enough for their client to take first.
+    /// Counts the replies added since the last call and returns whether they should be sent before more
+    /// requests are executed.
     pub(crate) fn is_enough(&mut self, replies: &[Reply]) -> bool {
         self.bytes += replies.iter().skip(self.counted).map(Reply::value_bytes).sum::<u64>();
         self.counted = replies.len();
@@ -71,15 +73,15 @@ impl Length {
     }
 }
 
-/// Sizes beyond which a node takes nothing.
+/// The size limits that a node enforces.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) value_bytes_max: u64,
-    /// Of one command or transaction, with what the store adds to each of its writes.
+    /// The limit for one command or transaction, including per-write overhead.
     pub(crate) batch_bytes_max: u64,
-    /// Of the replies to one command or transaction.
+    /// The limit for the replies to one command or transaction.
     pub(crate) reply_bytes_max: u64,
-    /// Collections beyond are expanded; `None`: none is.
+    /// Collections beyond these limits are expanded. `None` disables expansion.
     pub(crate) packed: Option<PackedLimits>,
 }
 
@@ -88,7 +90,7 @@ impl Limits {
         let eighth = settings.memory_bytes / 8;
         let by_memory = Limits {
             value_bytes_max: settings.max_value_bytes.unwrap_or(512 << 20).min(eighth),
-            // The longest value has a place in it with its key.
+            // Leave room for the key and overhead of the largest value.
             batch_bytes_max: eighth + USER_KEY_BYTES_MAX as u64 + WRITE_OVERHEAD_BYTES,
             reply_bytes_max: (settings.memory_bytes / 4).max(REPLY_BYTES_MIN),
             packed: settings.packed,
@@ -99,14 +101,14 @@ impl Limits {
         }
     }
 
-    /// What a string and its key take in a batch; `None`: it is over a limit.
+    /// Returns the size of a string and its key in a batch, or `None` if a limit is exceeded.
     pub(crate) fn string_bytes(&self, key: &[u8], value: &[u8]) -> Option<u64> {
         let bytes = (key.len() + value.len()) as u64 + WRITE_OVERHEAD_BYTES;
         let fits = key.len() <= USER_KEY_BYTES_MAX && value.len() as u64 <= self.value_bytes_max;
         (fits && bytes <= self.batch_bytes_max).then_some(bytes)
     }
 
-    /// No more than fits into a message between nodes.
+    /// Lowers the limits to what fits in a peer message.
     fn among_nodes(self) -> Limits {
         Limits {
             value_bytes_max: self.value_bytes_max.min(VALUE_BYTES_MAX),
@@ -117,7 +119,7 @@ impl Limits {
     }
 }
 
-/// Refuses what the store would not take, before anything is changed.
+/// Rejects effects that the store would refuse, before anything is changed.
 pub(crate) fn check_size(limits: &Limits, effects: &Effects<'_>) -> Result<(), Stop> {
     for effect in effects.as_slice() {
         let key = effect.key().len();
@@ -143,7 +145,7 @@ fn too_large(what: &str, size: u64, limit: u64, setting: &str) -> Stop {
     Stop::Error(Error::TooLarge(text).error_reply())
 }
 
-/// What an effect takes in a batch.
+/// Returns the size of an effect in a batch.
 pub(crate) fn effect_bytes(effect: &Effect<'_>) -> u64 {
     let value = match effect {
         Effect::Put { value, .. } => value.as_slice().len(),
@@ -152,20 +154,20 @@ pub(crate) fn effect_bytes(effect: &Effect<'_>) -> u64 {
     (effect.key().len() + value) as u64 + WRITE_OVERHEAD_BYTES
 }
 
-/// What the changes of elements take in a batch.
+/// Returns the size of element changes in a batch.
 pub(crate) fn element_bytes(changes: &ElementChanges<'_>) -> u64 {
     let value = |value: &kvorum_model::Value<'_>| value.as_slice().len();
     let bytes = changes.iter().map(|(key, change)| key.len() + change.value.as_ref().map_or(0, value));
     bytes.map(|bytes| bytes as u64 + WRITE_OVERHEAD_BYTES).sum()
 }
 
-/// What all effects of a command take in a batch.
+/// Returns the size of all effects of a command in a batch.
 pub(crate) fn effects_bytes(effects: &Effects<'_>) -> u64 {
     effects.as_slice().iter().map(effect_bytes).sum::<u64>() + element_bytes(effects.elements())
 }
 
-/// Refuses what would make an item too large for a message between replicas. An item is sent with
-/// its note, which names the keys once more, and with its idempotency record.
+/// Rejects effects that would make an item too large for a message between replicas. An item is sent with its
+/// note, which repeats the keys, and with its idempotency record.
 pub(crate) fn check_item(
     effects: &[Effect<'_>],
     elements: &ElementChanges<'_>,

@@ -1,6 +1,6 @@
-//! What commands are executed on: this node's store with its namespaces and clocks, its limits, and
-//! the code that its clients have loaded. A [`LocalStore`] knows no other node, so the files that
-//! need only this can be read without those about clusters.
+//! The local state that commands are executed on: this node's store, namespaces, clocks, limits and loaded
+//! scripts. A [`LocalStore`] is independent of other nodes, so modules that need only this can be read
+//! without the cluster code.
 
 use crate::candidates::Candidates;
 use crate::cursor::Cursors;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The format of a store's folder that may have elements of expanded collections.
+/// The data directory format that supports elements of expanded collections.
 const FORMAT_WITH_ELEMENTS: u32 = 2;
 
 /// The part of a node that needs no other node.
@@ -45,7 +45,7 @@ pub(crate) struct LocalStore {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) opened_at: Duration,
     pub(crate) namespaces: Arc<Table>,
-    /// Held while a namespace is made, changed or dropped, and while its trees are made.
+    /// Held while a namespace is created, changed or dropped, and while its trees are created.
     pub(crate) changing_namespaces: Mutex<()>,
     pub(crate) cursors: Mutex<Cursors>,
     pub(crate) scripts: KnownCode,
@@ -56,12 +56,12 @@ pub(crate) struct LocalStore {
     pub(crate) limits: Limits,
     pub(crate) accesses: Accesses,
     pub(crate) timings: Timings,
-    /// What is known of large sorted sets.
+    /// Boundary caches and rank indexes of large sorted sets.
     pub(crate) ranks: Ranks,
     candidates: Candidates,
     /// Memory that is used outside of the node.
     lent_bytes: AtomicU64,
-    /// Of a node of a cluster; one without a cluster is always standalone.
+    /// Used only in a cluster. A node without one is always standalone.
     pub(crate) standalone_mode: Arc<StandaloneMode>,
     durability: AtomicU8,
     background_threads: bool,
@@ -79,7 +79,7 @@ impl LocalStore {
         let (system, mut found) = System::open(&store)?;
         let time = Time::new(Arc::clone(&clock), settings.max_clock_skew_ms, &found);
         let store_id = found.store_id.unwrap_or(parts.seed.to_le_bytes());
-        // The map of a cluster says how its databases are, also at its founding.
+        // In a cluster the map defines the databases' shards, including at bootstrap.
         let database_shards = settings.cluster.is_none().then_some(settings.database_shards);
         let epoch =
             system.begin(&store, &mut found, store_id, &settings.entity_namespace, database_shards)?;
@@ -87,7 +87,7 @@ impl LocalStore {
             accesses: Accesses::new(time.now()),
             timings,
             time: Arc::new(time),
-            // Slot 0: a node without others. Slots are given out by the control plane.
+            // Slot 0 is for a standalone node. The control plane assigns the others.
             hybrid: HybridClock::new(0, found.stamp_bound),
             opened_at: clock.monotonic(),
             clock,
@@ -120,8 +120,8 @@ impl LocalStore {
         Ok(local)
     }
 
-    /// The right to execute commands without other nodes; `None`: the node is replicated, or does
-    /// not know its mode yet. Not held over a wait.
+    /// Returns a guard for standalone execution, or `None` if the node is replicated or does not know its
+    /// mode yet. Do not hold the guard across a wait.
     pub(crate) fn standalone(&self) -> Option<StandaloneGuard<'_>> {
         match self.settings.cluster {
             Some(_) => self.standalone_mode.guard(),
@@ -129,7 +129,7 @@ impl LocalStore {
         }
     }
 
-    /// What commands use wherever they are executed.
+    /// Returns the services that commands need on every execution path.
     pub(crate) fn tools(&self) -> Tools<'_> {
         Tools {
             limits: &self.limits,
@@ -145,23 +145,25 @@ impl LocalStore {
         }
     }
 
-    /// Caches shrink by what is used outside of the node, and by what is known of sorted sets.
+    /// Shrinks the caches by `bytes` used outside the node, plus the memory of the sorted set caches.
     pub(crate) fn lend_memory(&self, bytes: u64) {
         self.lent_bytes.store(bytes, Relaxed);
         self.store.lend_memory(bytes + self.ranks.bytes());
     }
 
-    /// The same after more became known of sorted sets.
+    /// Updates the memory accounting after the sorted set caches have grown.
     pub(crate) fn lend_ranks(&self) {
         self.store.lend_memory(self.lent_bytes.load(Relaxed) + self.ranks.bytes());
     }
 
-    /// Gives the store's folder the format that elements need: a program that would take them for something else refuses it from then on. Waits for the disk.
+    /// Raises the data directory's format to support elements. Releases that would misread them refuse the
+    /// directory from then on. Blocks on the disk.
     pub(crate) fn take_elements(&self) -> Result<()> {
         Ok(self.store.raise_format(FORMAT_WITH_ELEMENTS)?)
     }
 
-    /// Prepares for the first collection with elements that this node makes. In a cluster all others must know them, because any of them may lead the shard next.
+    /// Prepares for the first expanded collection that this node creates. In a cluster all other nodes must
+    /// support elements, because any of them may lead the shard next.
     pub(crate) fn prepare_for_elements(&self) -> Result<()> {
         if self.store.format() < FORMAT_WITH_ELEMENTS {
             self.other_nodes.check("large collections and streams", 2)?;
@@ -169,7 +171,7 @@ impl LocalStore {
         self.take_elements()
     }
 
-    /// The time by which the keys of a namespace expire.
+    /// Returns the current time for expiry checks in a namespace.
     pub(crate) fn expiry_now(&self, namespace: NamespaceId) -> u64 {
         let wall = self.time.now();
         if namespace.mode() == Mode::Available { self.hybrid.expiry_ms(wall) } else { wall }
@@ -180,7 +182,7 @@ impl LocalStore {
         self.namespaces.shard(shard)
     }
 
-    /// What an acknowledged write survives, as it is set now.
+    /// Returns the node's current durability class.
     pub(crate) fn durability(&self) -> Durability {
         match self.durability.load(Relaxed) {
             0 => Durability::Buffered,
@@ -189,12 +191,12 @@ impl LocalStore {
         }
     }
 
-    /// Changes what a write must survive before it is acknowledged, for writes from now on.
+    /// Sets the durability class of subsequent writes.
     pub(crate) fn set_durability(&self, durability: Durability) {
         self.durability.store(durability as u8, Relaxed);
     }
 
-    /// What a write to a namespace survives, of connections that did not choose.
+    /// Returns a namespace's durability class for connections that did not choose one.
     pub(crate) fn durability_of(&self, namespace: NamespaceId, node: Durability) -> Durability {
         self.namespaces.get(namespace.id()).map_or(node, |namespace| namespace.durability(None, node))
     }
@@ -214,8 +216,8 @@ impl LocalStore {
         ShardId::all_of(namespace).filter_map(|id| self.tree(id).map(|tree| (id, tree)))
     }
 
-    /// Makes sure that the store will know after a restart that something has expired. Answers the
-    /// sequence that must be durable before a client learns of it. Blocks.
+    /// Records the time in the store so that an expired key stays expired after a restart. Returns the
+    /// sequence that must be durable before a client learns of the expiry. Blocks.
     pub(crate) fn note_expiry(
         &self,
         expires_at: u64,
@@ -236,7 +238,7 @@ impl LocalStore {
         self.hybrid.raise(self.time.now(), |bound| self.keep_stamp_bound(bound))
     }
 
-    /// After the hybrid clock went back.
+    /// Lowers the stored timestamp bound after the hybrid clock was set back.
     pub(crate) fn lower_stamp_bound(&self) -> Result<()> {
         self.hybrid.lower(self.time.now(), |bound| self.keep_stamp_bound(bound))
     }
@@ -247,8 +249,8 @@ impl LocalStore {
         Ok(self.write_patiently(&batch, Durability::Synced)?.wait()?)
     }
 
-    /// Writes a batch of the node's own state; waits for capacity if need be. A full disk takes it:
-    /// without its own accounts a node could not even delete. Blocks.
+    /// Writes a batch of the node's own state, waiting for capacity if necessary. On a full disk it uses
+    /// reserved space, because without this state the node could not even delete. Blocks.
     pub(crate) fn write_patiently(
         &self,
         batch: &Batch,
@@ -271,8 +273,8 @@ impl LocalStore {
         }
     }
 
-    /// Waits for a refused writer's retry time; in a node without background threads, frees
-    /// capacity. Blocks.
+    /// Sleeps for a refused writer's retry time. In a node without background threads, runs background work
+    /// to free capacity instead. Blocks.
     pub(crate) fn pause_for_capacity(&self, time: Duration) -> Result<()> {
         if self.background_threads {
             let never_notified = Mutex::new(());

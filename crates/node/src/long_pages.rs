@@ -1,4 +1,5 @@
-//! Replies with the elements of one large collection, on the node that has the snapshot that they are made from, and those that other nodes fetch.
+//! Builds paged replies for large collections on the node that holds the snapshot, and tracks the replies
+//! that other nodes are fetching.
 
 use crate::execute::SnapshotView;
 use crate::local_store::LocalStore;
@@ -12,16 +13,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of a page, with what an element takes beside its own. A single element may have more.
+/// The size of a page in bytes, including per-element overhead. A single element may exceed it.
 pub const PAGE_BYTES: usize = 256 << 10;
 
-/// Replies that other nodes may fetch at the same time.
+/// The maximum number of replies that other nodes may be fetching at once.
 const OPEN_MAX: usize = 1_024;
 
-/// A reply of which no page was fetched for this long is given up. Clients are closed sooner that take nothing.
+/// A reply is discarded if no page was fetched for this long. Clients that stop reading are disconnected
+/// sooner.
 const OPEN_FOR: Duration = Duration::from_secs(90);
 
-/// A command whose reply may be made page by page, with words of its own.
+/// An owned copy of a command whose reply may be built page by page.
 pub(crate) struct LongRequest {
     pub(crate) namespace: NamespaceId,
     tell: LongReplyFn,
@@ -29,7 +31,7 @@ pub(crate) struct LongRequest {
 }
 
 impl LongRequest {
-    /// `None`: the command is always executed as a whole.
+    /// Returns `None` if the command does not support paged replies.
     pub(crate) fn of(namespace: NamespaceId, spec: &CommandSpec, args: Args<'_>) -> Option<LongRequest> {
         let words = || args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
         spec.long_reply.map(|tell| LongRequest { namespace, tell, words: words() })
@@ -40,24 +42,25 @@ impl LongRequest {
 pub(crate) struct State {
     pub(crate) local: Arc<LocalStore>,
     pub(crate) snapshot: Snapshot,
-    /// That of a replica; `None`: the shard's.
+    /// A replica's tree, or `None` for the shard's tree.
     pub(crate) tree: Option<Tree>,
     pub(crate) now_ms: u64,
 }
 
-/// A reply as far as it is to come, on the node that has the snapshot.
+/// The remainder of a paged reply, on the node that holds the snapshot.
 pub(crate) struct Pages {
     pub(crate) state: State,
     namespace: NamespaceId,
     reply: LongReply,
-    /// The place in the log of what it rests on.
+    /// The log sequence that the reply depends on.
     pub(crate) sequence: Sequence,
     /// The latest expiry that has hidden something.
     pub(crate) expired: Option<u64>,
 }
 
 impl Pages {
-    /// `None`: the command has to be executed as a whole, also to have its error. Blocks.
+    /// Starts a paged reply. Returns `None` if the command must be executed normally, which includes commands
+    /// that fail. Blocks.
     pub(crate) fn begin(state: State, asked: &LongRequest) -> Option<Pages> {
         let (namespace, now_ms) = (asked.namespace, state.now_ms);
         let words: Vec<&[u8]> = asked.words.iter().map(Bytes::as_ref).collect();
@@ -67,7 +70,7 @@ impl Pages {
         Some(Pages { state, namespace, reply, sequence, expired })
     }
 
-    /// How many elements are to come; pairs count once.
+    /// Returns the number of remaining elements. A pair counts as one.
     pub(crate) fn left(&self) -> usize {
         self.reply.left()
     }
@@ -93,12 +96,13 @@ pub(crate) async fn blocking<R: Send + 'static>(read: impl FnOnce() -> R + Send 
     tokio::task::spawn_blocking(read).await.map_err(|error| Error::Storage(error.to_string()))
 }
 
-/// Replies that other nodes fetch, by random numbers: one from before a restart must not be taken for another one.
+/// The replies that other nodes are fetching. Ids are random, so that an id from before a restart does not
+/// match another reply.
 #[derive(Default)]
 pub(crate) struct OpenReads(Mutex<BTreeMap<u64, (Duration, Pages)>>);
 
 impl OpenReads {
-    /// Keeps the rest of a reply that begins. Whether there was room for it.
+    /// Stores the remainder of a new reply. Returns whether there was room for it.
     pub(crate) fn keep(&self, now: Duration, id: u64, pages: Pages) -> bool {
         let mut open = self.0.lock();
         let has_room = open.len() < OPEN_MAX;
@@ -108,7 +112,8 @@ impl OpenReads {
         has_room
     }
 
-    /// Keeps the rest of a reply that was taken to make a page. It had its room: new ones don't end those that clients are reading.
+    /// Puts back a reply that was taken out to build a page. Skips the capacity check, so that new replies
+    /// cannot displace those that clients are reading.
     pub(crate) fn go_on(&self, now: Duration, id: u64, pages: Pages) {
         self.0.lock().insert(id, (now, pages));
     }
@@ -117,7 +122,7 @@ impl OpenReads {
         self.0.lock().remove(&id).map(|(_, pages)| pages)
     }
 
-    /// Gives up those that are not fetched any more.
+    /// Discards the replies that are no longer being fetched.
     pub(crate) fn forget(&self, now: Duration) {
         let mut given_up = Vec::new();
         self.0.lock().retain(|_, (used, pages)| {

@@ -1,5 +1,5 @@
-//! Reads of one large collection whose replies are made page by page, all from the same snapshot: however many elements it has, a page of them is in
-//! memory. In a cluster the leader of the shard has the snapshot, and makes a page when it is asked for the next one.
+//! Paged reads of one large collection. All pages come from the same snapshot, and only one is in memory at a
+//! time. In a cluster the shard's leader holds the snapshot and builds each page on request.
 
 use crate::execute::commit;
 use crate::local_store::LocalStore;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// A reply that is made page by page.
 pub struct LongRead {
     left: usize,
-    /// The first page, if it came with the beginning.
+    /// The first page, if it came with the leader's initial response.
     first: Option<Reply>,
     source: Source,
 }
@@ -26,11 +26,11 @@ enum Source {
 }
 
 impl Node {
-    /// Begins the reply to a request. `None`: it has to be executed as a whole, as it reads no large collection. Nothing may be sent before
-    /// [`LongRead::commit`] resolves.
+    /// Starts a paged reply to a request. Returns `None` if the request reads no large collection and must be
+    /// executed normally. Nothing may be sent before [`LongRead::commit`] resolves.
     ///
     /// # Errors
-    /// The leader of the shard can't make it.
+    /// Fails if the shard's leader cannot produce the reply.
     pub async fn read_long(&self, session: &Session, request: &Request<'_>) -> Result<Option<LongRead>> {
         let asked = LongRequest::of(request.namespace, request.spec, request.args);
         let kept = self.inner.namespaces.get(request.namespace.id());
@@ -54,14 +54,14 @@ impl Node {
 }
 
 impl LongRead {
-    /// Begins a reply that this node makes alone. Blocks.
+    /// Starts a reply on a standalone node. Blocks.
     fn begin(
         local: &Arc<LocalStore>,
         snapshot: Snapshot,
         asked: &LongRequest,
         durability: Durability,
     ) -> Result<Option<LongRead>> {
-        // Not below the time of any write that the snapshot has.
+        // Read after the snapshot was taken, so that it is not earlier than any write in it.
         let now_ms = local.expiry_now(asked.namespace);
         let state = State { local: Arc::clone(local), snapshot, tree: None, now_ms };
         let Some(pages) = Pages::begin(state, asked) else { return Ok(None) };
@@ -77,24 +77,24 @@ impl LongRead {
         }))
     }
 
-    /// Set if the reply rests on writes that are not durable yet.
+    /// Returns the commit to await, if the reply depends on writes that are not durable yet.
     pub fn commit(&self) -> Option<Commit> {
         match &self.source {
             Source::Here { pages, rests_on } => commit(&pages.state.local, rests_on.0, rests_on.1),
-            // The leader has waited for that.
+            // The leader has already waited for the commit.
             Source::Leader(_) => None,
         }
     }
 
-    /// How many elements are to come; pairs count once.
+    /// Returns the number of remaining elements. A pair counts as one.
     pub fn left(&self) -> usize {
         self.left
     }
 
-    /// The next page: an array, a set or a map of some elements, or of none although some are to come.
+    /// Returns the next page: an array, a set or a map. A page may be empty even though elements remain.
     ///
     /// # Errors
-    /// The rest of the reply will not come.
+    /// After an error the rest of the reply is lost.
     pub async fn next_page(mut self) -> Result<(Reply, LongRead)> {
         if let (Some(first), Source::Leader(remote)) = (self.first.take(), &self.source) {
             self.left = remote.left();

@@ -1,4 +1,4 @@
-//! What a running node does every second.
+//! Periodic background work of a running node.
 
 use crate::namespaces::Namespace;
 use crate::node::{Inner, Node};
@@ -9,12 +9,12 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::{Batch, Durability, Sequence};
 
-/// Members keep what was overwritten for so long at least, for reads that are in flight.
+/// The minimum time for which replicas keep overwritten versions, for reads in flight.
 const MEMBER_HISTORY_MS: u64 = 5_000;
 
 impl Node {
-    /// Looks through all large collections that this node is responsible for, and declares those garbage that no key leads to any more. Answers how many.
-    /// A running node does so by itself every few minutes. Blocks.
+    /// Sweeps all large collections that this node is responsible for and marks those that no key refers to
+    /// as garbage. Returns their number. A running node does this automatically every few minutes. Blocks.
     ///
     /// # Errors
     /// The store could not be read or written.
@@ -22,7 +22,8 @@ impl Node {
         self.inner.orphans.whole_round(&self.inner, self.inner.cluster.get())
     }
 
-    /// Hashes with fields whose time to live has ended, as the sweep of large collections has found them since the last call. `REAP` removes these fields.
+    /// Returns the hashes with expired fields that the orphan sweep has found since the last call. `REAP`
+    /// removes these fields.
     pub fn hashes_with_due_fields(&self) -> Vec<(NamespaceId, Bytes)> {
         self.inner.orphans.take_with_due_fields()
     }
@@ -76,7 +77,7 @@ impl Inner {
         }
     }
 
-    /// One round.
+    /// Runs one round of upkeep.
     pub(crate) fn upkeep(&self) -> Result<()> {
         let now = self.time.now();
         self.forget_part();
@@ -92,19 +93,19 @@ impl Inner {
         if let Some(clock) = self.time.to_keep() {
             let mut batch = Batch::new();
             self.system.put_clock(&mut batch, &clock);
-            // If this is lost, the hour begins anew.
+            // If this write is lost, the hour for which the clock must run steadily starts again.
             drop(self.write_patiently(&batch, Durability::Buffered)?);
         }
         self.system.forget_history()
     }
 
-    /// Raises the GC watermarks of a namespace. `passed`: a time that has surely passed, in Unix
+    /// Raises the GC watermarks of a namespace. `passed` is a time that has certainly passed, in Unix
     /// milliseconds.
     fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
         let settings = namespace.settings();
         let strong = settings.mode == Mode::Strong;
-        // How long a replica that was away can still receive the tombstones of what was deleted
-        // meanwhile.
+        // The grace period bounds how long a replica can be absent and still receive the tombstones it
+        // missed.
         let grace = passed.saturating_sub(settings.grace_ms);
         let uptime_ms = self.time.boot_ms();
         let kept_since = uptime_ms.saturating_sub(settings.history_ms);
@@ -116,10 +117,10 @@ impl Inner {
                 self.upkeep_of_member(id, settings.history_ms, passed);
                 continue;
             }
-            // Something exists in the whole millisecond in which it expires.
+            // A key still exists throughout the millisecond in which it expires.
             tree.set_expiry_floor(if strong { passed } else { grace }.saturating_sub(1))?;
             if !by_itself && !strong {
-                // Other nodes may have been suspended: what joins this node to them knows.
+                // Other nodes may have been suspended, so the cluster runtime sets the tombstone floor.
                 continue;
             }
             if !strong {
@@ -136,7 +137,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The member of a shard knows what the others still need.
+    /// Delegates upkeep to the shard's replica, which knows what the other replicas still need.
     fn upkeep_of_member(&self, shard: ShardId, history_ms: u64, passed: u64) {
         let Some(cluster) = self.cluster.get() else { return };
         let micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);

@@ -1,4 +1,5 @@
-//! A file system that measures how long the device takes to sync the log. All else goes straight to the one below.
+//! A file system wrapper that measures the sync latency of the write-ahead log and passes everything else
+//! through.
 
 use crate::durations::DurationCounter;
 use kvorum_engine::Clock;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// When the syncs of the log began that have not returned yet.
+/// The start times of the log syncs in progress.
 #[derive(Default)]
 pub(crate) struct RunningSyncs(parking_lot::Mutex<Vec<Duration>>);
 
@@ -29,7 +30,7 @@ impl RunningSyncs {
 pub(crate) struct MeasuredFs {
     pub(crate) below: Arc<dyn Fs>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The folder whose files are measured.
+    /// The directory whose files are measured.
     pub(crate) log_dir: PathBuf,
     pub(crate) sync_times: Arc<DurationCounter>,
     pub(crate) running: Arc<RunningSyncs>,

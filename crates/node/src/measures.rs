@@ -1,4 +1,4 @@
-//! What `/metrics` tells beyond the figures of `INFO`: times, peers, lags.
+//! The metrics that `/metrics` reports in addition to those of `INFO`: latencies, peers and replication lag.
 
 use crate::durations::{DurationCounter, Durations};
 use crate::lag::Seen;
@@ -10,35 +10,36 @@ use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Measures of a node.
+/// The metrics of a node.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Measures {
-    /// The storage engine's.
+    /// The storage engine's statistics.
     pub store: StoreStats,
-    /// How long writes took from their execution until they were as durable as asked; in a cluster, until a majority had them.
+    /// The time from executing a write until it reached the requested durability; in a cluster, on a
+    /// majority.
     pub commit_times: Durations,
     /// How long the device took to sync the log.
     pub log_sync_times: Durations,
-    /// For how long writes were held back, because the device was slower.
+    /// The total time for which writes were stalled because the device could not keep up.
     pub stalled: Duration,
     /// How long requests waited for keys that were not in memory.
     pub disk_read_times: Durations,
-    /// Bytes that the device of the data folder has left; `None`: the system does not say.
+    /// Free bytes on the data directory's device, or `None` if the system does not report them.
     pub disk_free_bytes: Option<u64>,
-    /// The other nodes that there is, or was, a connection with.
+    /// The other nodes with a current or past connection.
     pub peers: Vec<PeerMeasures>,
-    /// Of each namespace and node, the greatest lag behind a shard that this node leads.
+    /// The maximum lag per namespace and node, over the shards that this node leads.
     pub lags: Vec<Lag>,
-    /// How often the shards of each namespace got another leader, for each reason.
+    /// The number of leader changes per namespace and reason.
     pub leader_changes: Vec<LeaderChanges>,
     /// Whether the store takes no writes because its device is full.
     pub is_full: bool,
-    /// Whether it takes none because a write or sync has failed.
+    /// Whether the store refuses writes because a write or sync has failed.
     pub has_failed: bool,
 }
 
-/// What went to and came from another node since this one was started.
+/// The traffic to and from another node since this node started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerMeasures {
@@ -56,7 +57,7 @@ pub struct PeerMeasures {
     pub rejected_messages: u64,
 }
 
-/// How far a node is behind.
+/// The replication lag of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lag {
@@ -64,13 +65,13 @@ pub struct Lag {
     pub namespace: String,
     /// The name of the node.
     pub node: String,
-    /// For how long it has lacked more than what is on its way to it.
+    /// How long the node has lacked more than the entries in flight.
     pub time: Duration,
     /// Entries of the log that it has not acknowledged.
     pub entries: u64,
 }
 
-/// How often shards of a namespace got another leader.
+/// The number of leader changes in a namespace for one reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaderChanges {
@@ -78,12 +79,12 @@ pub struct LeaderChanges {
     pub namespace: String,
     /// `transfer`, `timeout` or `slow_disk`.
     pub reason: &'static str,
-    /// How often.
+    /// The number of changes.
     pub count: u64,
 }
 
 impl Inner {
-    /// Looks at all shards that this node leads.
+    /// Samples the replication lag of all shards that this node leads.
     pub(crate) fn note_lags(&self) {
         let Some(cluster) = self.cluster.get() else { return };
         let map = cluster.control.map();
@@ -105,7 +106,7 @@ impl Inner {
         self.timings.lags.look(self.clock.monotonic(), &members);
     }
 
-    /// Of each namespace whose shards have leaders, as the cluster's map counts it.
+    /// Returns the cluster map's leader change counts for each namespace whose shards have leaders.
     fn leader_changes(&self) -> Vec<LeaderChanges> {
         let Some(cluster) = self.cluster.get() else { return Vec::new() };
         let map = cluster.control.map();
@@ -123,7 +124,7 @@ impl Inner {
 }
 
 impl Node {
-    /// Measures for `/metrics`.
+    /// Returns the metrics for `/metrics`.
     pub fn measures(&self) -> Measures {
         let inner = &*self.inner;
         let (mut peers, mut lags) = (Vec::new(), Vec::new());
@@ -165,7 +166,7 @@ impl Node {
         }
     }
 
-    /// Where the wait for a commit is to be counted by those who do it themselves.
+    /// Returns the commit latency histogram, for callers that await commits themselves.
     pub fn commit_times(&self) -> &DurationCounter {
         &self.inner.timings.commits
     }

@@ -1,4 +1,5 @@
-//! Measures the namespaces that have a largest size, once a second. The tables of a full one are compacted early, so that deletes give space back.
+//! Measures the namespaces that have a size limit, once a second. The tables of a full namespace are
+//! compacted early, so that deletes free space.
 
 use crate::namespaces::{LocalShare, Namespace};
 use crate::node::Inner;
@@ -6,11 +7,11 @@ use kvorum_catalog::Result;
 use kvorum_catalog::namespace::Mode;
 use kvorum_engine::Tree;
 
-/// Copies of an available namespace, unless it is set otherwise.
+/// The default replication factor of an available namespace.
 const COPIES: u64 = 3;
 
 impl Inner {
-    /// Finds out how much space they have left.
+    /// Updates the remaining space of each namespace that has a size limit.
     pub(crate) fn measure_namespaces(&self) -> Result<()> {
         for namespace in self.namespaces.all() {
             if let Some(bytes_max) = namespace.settings().bytes_max
@@ -22,7 +23,7 @@ impl Inner {
         Ok(())
     }
 
-    /// What was deleted is in memory, and nothing is compacted for it before it is in tables.
+    /// Flushes a namespace's memtables, because tombstones trigger no compaction until they are in tables.
     fn flush(&self, namespace: &Namespace) -> Result<()> {
         let trees = namespace.shards().filter_map(|(_, shard)| shard.tree.get());
         let trees: Vec<&Tree> = trees.filter(|tree| tree.stats().memtable_bytes > 0).collect();

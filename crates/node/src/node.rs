@@ -1,4 +1,4 @@
-//! A node: opening, closing, and what all of it shares.
+//! The node: opening, shutdown and shared state.
 
 use crate::backup::{self, Saves};
 use crate::census::Censuses;
@@ -33,15 +33,16 @@ pub use crate::node_parts::NodeParts;
 /// How often the state of the cluster is checked for a waiting caller.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// A node: a cluster of one. Cheap to clone; all clones are the same node. It ends by [`Node::shutdown`], or when the last clone is dropped.
+/// A Kvorum node. Cheap to clone; all clones refer to the same node. It stops on [`Node::shutdown`] or when
+/// the last clone is dropped.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What all clones of a node share.
+/// The state shared by all clones of a node.
 pub(crate) struct Inner {
-    /// All that needs no other node. By `Deref` its fields and methods are those of `Inner`, too.
+    /// The state that is independent of other nodes. Its fields and methods are available through `Deref`.
     pub(crate) local: Arc<LocalStore>,
     pub(crate) censuses: Censuses,
     pub(crate) upkeep: Worker,
@@ -53,7 +54,7 @@ pub(crate) struct Inner {
     pub(crate) wants_restart: tokio::sync::watch::Sender<bool>,
     pub(crate) saves: Arc<Saves>,
     pub(crate) ledger: Ledger,
-    /// What it holds ready for a backup of its cluster.
+    /// This node's prepared part of a cluster backup.
     pub(crate) part: Mutex<Option<backup::Part>>,
     /// Commands that are ready to be executed at this node's own replicas.
     pub(crate) batcher: Batcher,
@@ -72,12 +73,12 @@ impl Deref for Inner {
 }
 
 impl Node {
-    /// Opens the store in `settings.data_dir`, made if missing, and begins a new epoch. Blocks.
+    /// Opens the store in `settings.data_dir`, creating it if missing, and begins a new epoch. Blocks.
     pub fn open(settings: NodeSettings) -> Result<Node> {
         Node::open_with(settings, NodeParts::real()?)
     }
 
-    /// As [`Node::open`], with other parts than the machine's.
+    /// Like [`Node::open`], but with the given file system, clock and seed.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
         let Some(replacement) = Replacement::of(&*parts.storage.fs, &settings) else {
             return Node::open_once(settings, parts);
@@ -150,13 +151,13 @@ impl Node {
         Ok(Node { inner })
     }
 
-    /// The state of its cluster, as this node sees it; `None` for a node without a cluster.
+    /// Returns this node's view of the cluster, or `None` for a node without a cluster.
     pub fn cluster_status(&self) -> Option<ClusterStatus> {
         self.inner.cluster.get().map(|cluster| cluster.status())
     }
 
-    /// Waits until its cluster is in this state; at once for a node without a cluster. The state is
-    /// checked whenever the cluster's map changes, and now and then.
+    /// Waits until the cluster's status satisfies `condition`, which is checked periodically and whenever the
+    /// cluster map changes. Returns immediately for a node without a cluster.
     pub async fn cluster_until(&self, mut condition: impl FnMut(&ClusterStatus) -> bool) {
         let Some(cluster) = self.inner.cluster.get() else { return };
         let mut changes = cluster.control.changes();
@@ -168,10 +169,10 @@ impl Node {
         }
     }
 
-    /// Waits until it was removed from its cluster for good, or replaced by another node of its
-    /// name, and knows it; answers a text for the operator. From then on the others accept nothing
-    /// from it: it should be shut down, and does not start on this folder again. Never ends for a
-    /// node without a cluster.
+    /// Waits until this node learns that it was permanently removed from its cluster or replaced by another
+    /// node of the same name, and returns a message for the operator. The other nodes then accept nothing
+    /// from it: it should be shut down, and will not start on this directory again. Never resolves for a node
+    /// without a cluster.
     pub async fn removed(&self) -> String {
         match self.inner.cluster.get() {
             Some(cluster) => {
@@ -194,23 +195,25 @@ impl Node {
         *self.inner.wants_restart.borrow()
     }
 
-    /// The threads that are to serve this node's clients, because they carry the data between the nodes as well: see
-    /// [`ClusterSettings::threads`](crate::ClusterSettings::threads). They end with the node. Empty: a server has its own.
+    /// Returns the threads that carry peer traffic and should also serve this node's clients: see
+    /// [`ClusterSettings::threads`](crate::ClusterSettings::threads). They stop with the node. If the slice
+    /// is empty, the server uses its own threads.
     pub fn network_threads(&self) -> &[Handle] {
         self.inner.cluster.get().map_or(&[], |cluster| cluster.transport.shared_threads())
     }
 
-    /// The settings it was opened with.
+    /// Returns the settings that the node was opened with.
     pub fn settings(&self) -> &NodeSettings {
         &self.inner.settings
     }
 
-    /// The longest value that it takes, in bytes: `max_value_bytes`, at most an eighth of its memory.
+    /// Returns the maximum value size in bytes: `max_value_bytes`, capped at an eighth of the node's memory.
     pub fn value_bytes_max(&self) -> u64 {
         self.inner.limits.value_bytes_max
     }
 
-    /// Reports how much of the node's memory is used outside of it now: its caches shrink by that.
+    /// Reports how much of the memory budget is currently used outside the node. The caches shrink by that
+    /// amount.
     pub fn lend_memory(&self, bytes: u64) {
         self.inner.lend_memory(bytes);
     }
@@ -220,19 +223,22 @@ impl Node {
         self.inner.namespaces.named(name).map(|namespace| namespace.id)
     }
 
-    /// What an acknowledged write survives, as it is set now.
+    /// Returns the node's current durability class.
     pub fn durability(&self) -> Durability {
         self.inner.durability()
     }
 
-    /// Changes what a write must survive before it is acknowledged, for writes from now on.
+    /// Sets the durability class of subsequent writes.
     pub fn set_durability(&self, durability: Durability) {
         self.inner.set_durability(durability);
     }
 
-    /// Executes `requests` in order on this thread, without waiting for a disk, and adds their replies to `replies`. `MULTI`, `SELECT` and
-    /// their like are not for here: only requests whose table entry runs on data or on the keyspace, or answers by itself. On a node of a
-    /// cluster it executes what the node keeps alone, up to the first request that is for others, too: see [`Progress::elsewhere`].
+    /// Executes `requests` in order on this thread, without blocking on the disk, and appends their replies
+    /// to `replies`.
+    ///
+    /// Accepts only commands that run on data or on the keyspace, or that need no state; `MULTI`, `SELECT`
+    /// and the like are the caller's job. In a cluster, execution stops at the first request that cannot run
+    /// in standalone mode: see [`Progress::elsewhere`].
     pub fn execute(
         &self,
         session: &mut Session,
@@ -240,7 +246,7 @@ impl Node {
         replies: &mut Vec<Reply>,
     ) -> Progress {
         let Some(hold) = self.inner.standalone() else {
-            // What was read for them was read for this way of executing them.
+            // Drop the prefetched data: it is valid only in standalone mode.
             session.resume(Fetched::default());
             return Progress { elsewhere: true, ..Progress::default() };
         };
@@ -252,8 +258,9 @@ impl Node {
         }
     }
 
-    /// Answers those of the first requests that each read a string of a node that keeps them alone, without a wait for a disk. The answers are appended to
-    /// `buffer` in the form of a protocol. [`Node::execute`] does the rest; the order of the two is the caller's.
+    /// Serves the leading requests that each read one string, in standalone mode and without blocking on the
+    /// disk. The replies are appended to `buffer` in the protocol encoding `form`. The caller passes the
+    /// remaining requests to [`Node::execute`] and is responsible for the order of the two calls.
     pub fn read_strings(
         &self,
         session: &mut Session,
@@ -265,7 +272,8 @@ impl Node {
         execute::read_strings(&self.inner.local, session, requests, (buffer, form), &hold)
     }
 
-    /// Executes `requests` as one: all or nothing, one durable batch, nothing in between; unless a watched key has changed.
+    /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has
+    /// changed.
     pub fn transaction(
         &self,
         session: &mut Session,
@@ -288,9 +296,9 @@ impl Node {
         }
     }
 
-    /// Adds `keys` to `watched` with the versions they have now. If it answers a [`Prefetch`], nothing was added: run it,
-    /// [`resume`](Session::resume), and call again. Fails if a key can't be read, and on a node of a cluster if the namespace is not one that
-    /// it keeps alone: there [`serve_watch`](Node::serve_watch) does it.
+    /// Adds `keys` to `watched` with their current versions. If this returns a [`Prefetch`], nothing was
+    /// added: run it, [`resume`](Session::resume), and call again. Fails if a key cannot be read, or if the
+    /// namespace is replicated, in which case use [`serve_watch`](Node::serve_watch).
     pub fn watch(
         &self,
         session: &mut Session,
@@ -302,7 +310,7 @@ impl Node {
         self.watch_alone(session, namespace, keys, watched).ok_or_else(not_alone)?
     }
 
-    /// As [`Node::watch`]; `None` if this node does not keep the namespace alone.
+    /// Like [`Node::watch`], but returns `None` if the namespace is not served in standalone mode.
     pub(crate) fn watch_alone(
         &self,
         session: &mut Session,
@@ -315,7 +323,7 @@ impl Node {
         Some(transaction::watch(&self.inner.local, session, namespace, keys, watched, &hold))
     }
 
-    /// The node's time, Unix milliseconds: never falls, and expiry is judged by it.
+    /// Returns the node's time in Unix milliseconds. It never decreases and is used for expiry.
     pub fn now_ms(&self) -> u64 {
         self.inner.time.now()
     }
@@ -331,8 +339,8 @@ impl Node {
         Ok(self.inner.store.flush()?)
     }
 
-    /// A clean shutdown: transfers leadership, makes durable what was written, notes the time,
-    /// closes the store; from then on writes are refused. Blocks.
+    /// Shuts down cleanly: transfers leadership, makes all writes durable, records the time and closes the
+    /// store. Later writes are refused. Blocks.
     pub fn shutdown(&self) -> Result<()> {
         if let Some(cluster) = self.inner.cluster.get() {
             cluster.drain();
@@ -350,7 +358,8 @@ impl Node {
         Ok(inner.store.close()?)
     }
 
-    /// One turn of the store's background work, for nodes without background threads. Answers whether there may be more to do.
+    /// Runs one step of the store's background work, for nodes without background threads. Returns whether
+    /// there may be more to do.
     pub fn run_background(&self) -> Result<bool> {
         Ok(self.inner.store.run_background()?)
     }

@@ -1,4 +1,4 @@
-//! What a node gets from its machine, and tests replace.
+//! A node's dependencies on its machine, which tests replace.
 
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Parts;
@@ -8,14 +8,14 @@ use kvorum_engine::Parts;
 pub struct NodeParts {
     /// File system and clock of the store.
     pub storage: Parts,
-    /// Where ids come from: different for every node that ever was.
+    /// The seed for ids. Must be unique across all nodes ever created.
     pub seed: u128,
     /// Whether the node does its upkeep on a thread of its own. Without one, [`Node::upkeep`](crate::Node::upkeep) is to be called every second or so.
     pub background_threads: bool,
 }
 
 impl NodeParts {
-    /// The machine's.
+    /// Returns the real file system and clock, with a random seed.
     pub fn real() -> Result<NodeParts> {
         let mut seed = [0; 16];
         getrandom::fill(&mut seed)

@@ -1,4 +1,5 @@
-//! What the other nodes of the cluster know. While it is being updated to a new release, some nodes run the one before.
+//! Checks which features the other nodes support. During a rolling upgrade some nodes run the previous
+//! release.
 
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Control;
@@ -7,17 +8,18 @@ use std::sync::OnceLock;
 /// The releases of the other nodes.
 #[derive(Default)]
 pub(crate) struct OtherNodes {
-    /// Of a node of a cluster.
+    /// Set only in a cluster.
     control: OnceLock<Control>,
 }
 
 impl OtherNodes {
-    /// From now on the map of a cluster tells.
+    /// Uses the cluster map for subsequent checks.
     pub(crate) fn follow(&self, control: Control) {
         let _ = self.control.set(control);
     }
 
-    /// Fails while a node is there that can't keep `what`, for which it has to speak this version of the peer protocol: it may be the next to lead a shard.
+    /// Fails while any node lacks the peer protocol version `protocol`, which the feature `what` requires.
+    /// That node could be the next to lead a shard.
     pub(crate) fn check(&self, what: &str, protocol: u16) -> Result<()> {
         let why = self.control.get().and_then(|control| control.needs_update(protocol));
         why.map_or(Ok(()), |why| Err(Error::NotNow(format!("{what} are not possible yet: {why}"))))

@@ -1,4 +1,4 @@
-//! Work that needs the disk, to be done where waiting does no harm.
+//! Work that needs the disk and runs on a thread that may block.
 
 use crate::execute::{LongScript, RankScan, Source, Speculated, WantedElements, WindowScan};
 use crate::interest::{GoesOn, Interest};
@@ -15,17 +15,18 @@ use kvorum_sync::OpId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Values are read ahead for the requests behind the blocked one up to this size, all together.
+/// The total size up to which values are read ahead for the requests after the blocked one.
 const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 
-/// A request is refused once it has read so many times the limit of a reply in vain. One whose elements stay in the caches loses three reads or so.
+/// A request is refused once its discarded reads exceed this multiple of the reply size limit. A request
+/// whose elements stay cached discards about three reads.
 const LOST_REPLIES_MAX: u64 = 8;
 
-/// Longer values are stored apart, not in blocks with others.
+/// Longer values are stored separately and do not share a block with others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
 
-/// What a blocked request needs before it can continue: records from the disk, or capacity in the
-/// write buffers.
+/// The work that a blocked request needs before it can continue, such as reading records from disk or waiting
+/// for capacity in the write buffers.
 #[must_use]
 pub struct Prefetch {
     local: Arc<LocalStore>,
@@ -37,17 +38,17 @@ pub(crate) enum Work {
     Keys(Vec<WantedKey>),
     /// Reads elements of expanded collections.
     Elements(Vec<(WantedElements, Source)>),
-    /// Scans a large sorted set for what is to be remembered of it.
+    /// Scans a large sorted set to fill its boundary cache or rank index.
     Ranks(Box<RankScan>),
     /// Scans a part of a large set for members that pops choose among.
     Window(Box<WindowScan>),
-    /// None: from now on the request has the latches of its keys.
+    /// No I/O: retries the request with the latches of its keys held.
     Latches,
-    /// Gives the store's folder the format that elements need.
+    /// Raises the data directory's format to support elements.
     Format,
-    /// Makes the trees of a namespace.
+    /// Creates the trees of a namespace.
     Trees(NamespaceId),
-    /// None: the namespace was dropped, and this is how its request learns it.
+    /// No I/O: fails the request because its namespace was dropped.
     Dropped(NamespaceId),
     /// Raises the bound on hybrid timestamps.
     StampBound,
@@ -55,14 +56,13 @@ pub(crate) enum Work {
     Capacity(Duration),
     /// Executes a script speculatively.
     Script(Arc<LongScript>),
-    /// None: other connections of the thread get their turn.
+    /// No I/O: yields to the thread's other connections.
     Yield,
-    /// None: from now on the request has the latches of all shards of its namespace.
+    /// No I/O: retries the request with the latches of all shards of its namespace held.
     AllShards,
-    /// Reads the record of an idempotency key, which the interest names, in a shard: from this
-    /// tree, or the shard's.
+    /// Reads the idempotency record whose key is in the `Interest`, from the given tree or else the shard's.
     Record(ShardId, Option<Tree>, Option<Interest>),
-    /// Runs a command over all keys, the one at this place of its transaction.
+    /// Runs a keyspace command. The number is its index in the transaction.
     Keyspace(usize, Box<Reading>),
 }
 
@@ -72,8 +72,7 @@ pub(crate) struct WantedKey {
     pub(crate) shard: ShardId,
     pub(crate) key: Vec<u8>,
     pub(crate) with_value: bool,
-    /// Whether the blocked request can't do without; the others are read along while there is
-    /// memory.
+    /// Whether the blocked request requires the key. Other keys are read ahead while memory allows.
     pub(crate) needed: bool,
     /// The tree that it is read from; `None`: the shard's.
     pub(crate) tree: Option<Tree>,
@@ -82,30 +81,31 @@ pub(crate) struct WantedKey {
     pub(crate) interest: Option<Interest>,
 }
 
-/// What a [`Prefetch`] brought, for [`Session::resume`](crate::Session::resume).
+/// The result of a [`Prefetch`], for [`Session::resume`](crate::Session::resume).
 #[derive(Default)]
 pub struct Fetched {
     /// In order of namespace and key.
     keys: Vec<FetchedKey>,
-    /// Elements of expanded collections, in order of what was wanted: there may be one for each member of another set.
+    /// Elements of expanded collections, sorted by `WantedElements`: there may be one entry per member of
+    /// another set.
     elements: Vec<FetchedElements>,
-    /// How often elements were of no use, as their collection was written meanwhile.
+    /// How often fetched elements were discarded because their collection was written meanwhile.
     pub(crate) lost_reads: u32,
     /// The bytes of those elements.
     lost_bytes: u64,
     /// How often sorted sets were scanned for the request.
     pub(crate) rank_scans: usize,
-    /// The same of windows of a set.
+    /// How often windows of a set were scanned for the request.
     pub(crate) window_scans: usize,
     /// Whether the request needs the latches of its keys, though it only reads.
     pub(crate) latched: bool,
-    /// The record of the request's idempotency key; `None` in it: there is none.
+    /// The record of the request's idempotency key. An inner `None` means that it does not exist.
     pub(crate) record: Option<(Option<Found>, Interest)>,
-    /// What commands over all keys have read, by the place of the command in its transaction.
+    /// The results of keyspace commands, by the command's index in its transaction.
     pub(crate) scanned: Vec<(usize, Scanned)>,
-    /// How often such a command was read for the same transaction.
+    /// The number of keyspace scans run for this transaction.
     pub(crate) scans: usize,
-    /// What the random choices of the request follow from, if it has made any.
+    /// The seed of the request's random choices, if it has made any.
     pub(crate) seed: Option<u64>,
     /// Whether the request needs all shards of its namespace.
     pub(crate) all_shards: bool,
@@ -125,7 +125,7 @@ pub(crate) struct FetchedKey {
     with_value: bool,
     pub(crate) record: Option<Found>,
     pub(crate) version: Option<FoundVersion>,
-    /// Set if the record counts only while the key is not written.
+    /// If set, the record is valid only until the key is written.
     pub(crate) mark: Option<u64>,
     _interest: Option<Interest>,
 }
@@ -135,7 +135,7 @@ pub(crate) struct FetchedElements {
     wanted: WantedElements,
     /// Tree keys and values, in the order in which they were wanted.
     pub(crate) entries: Vec<(Bytes, Bytes)>,
-    /// They count only while their collection is not written.
+    /// The elements are valid only until their collection is written.
     pub(crate) mark: Option<u64>,
     _interest: Option<Interest>,
 }
@@ -153,20 +153,20 @@ impl FetchedKey {
 }
 
 impl Prefetch {
-    /// `had`: what was fetched for the same request before, and is needed still.
+    /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
     pub(crate) fn new(local: &Arc<LocalStore>, work: Work, had: Fetched) -> Prefetch {
         Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
     }
 
-    /// Does the work; may block for long (`KEYS` reads all keys). For a thread that nothing else
-    /// waits for.
+    /// Does the work. May block for a long time (`KEYS` reads all keys), so run it on a thread that nothing
+    /// else waits for.
     pub fn run(self) -> Fetched {
         self.run_while(&mut |_| true)
     }
 
-    /// As [`run`](Prefetch::run). Says after each value how many bytes of values it has read so
-    /// far, and ends early with an error where the answer is
-    /// `false`: the caller may hold it up meanwhile, until there is memory for more.
+    /// Like [`run`](Prefetch::run), but calls `goes_on` after each value with the number of value bytes read
+    /// so far, and stops with an error if it returns `false`. The callback may block until there is memory
+    /// for more.
     pub fn run_while(self, goes_on: &mut dyn FnMut(u64) -> bool) -> Fetched {
         let Prefetch { local, job } = self;
         let (work, mut fetched) = *job;
@@ -221,14 +221,15 @@ impl Prefetch {
         fetched
     }
 
-    /// Whether the request needs elements that are better read page by page, if it can be answered so.
+    /// Returns whether the request needs enough elements that a paged reply is preferable, if the command
+    /// supports one.
     pub fn reads_many(&self) -> bool {
         matches!(&self.job.0, Work::Elements(all) if all.iter().any(|(wanted, _)| wanted.are_many()))
     }
 }
 
 impl Fetched {
-    /// Nothing.
+    /// Returns a shared empty instance.
     pub(crate) fn none() -> &'static Fetched {
         static NONE: Fetched = Fetched {
             keys: Vec::new(),
@@ -251,7 +252,7 @@ impl Fetched {
         &NONE
     }
 
-    /// Whether there is nothing in it that the next request needs.
+    /// Returns whether there is nothing that the next request needs.
     pub(crate) fn is_empty(&self) -> bool {
         let has_read = !self.keys.is_empty()
             || !self.elements.is_empty()
@@ -265,7 +266,7 @@ impl Fetched {
         !has_read && !has_more && self.error.is_none()
     }
 
-    /// Whether nothing was read because all together is over the limit.
+    /// Returns whether the read was abandoned because its total size exceeds the limit.
     pub fn is_too_large(&self) -> bool {
         matches!(self.error, Some(Error::TooLarge(_)))
     }
@@ -276,7 +277,7 @@ impl Fetched {
         keys + self.elements.iter().map(FetchedElements::bytes).sum::<u64>()
     }
 
-    /// The time by which all keys were read, if the item that comes next is still the same.
+    /// Returns the time of the keyspace scan, if the shard's next item is still `next`.
     pub(crate) fn time_before(&self, next: OpId) -> Option<u64> {
         let scanned = self.scanned.iter().find(|(_, scanned)| scanned.seen.next == Some(next));
         scanned.map(|(_, scanned)| scanned.now_ms)
@@ -312,7 +313,7 @@ impl Fetched {
         self.elements.get(self.elements.binary_search_by(|found| found.wanted.cmp(wanted)).ok()?)
     }
 
-    /// The mark of the elements that were fetched of a collection: all have the same.
+    /// Returns the mark shared by all fetched elements of a collection.
     pub(crate) fn mark_of_elements(&self, namespace: NamespaceId, owner: &[u8]) -> Option<u64> {
         self.first_of((namespace, owner))?.mark
     }
@@ -420,7 +421,7 @@ impl Fetched {
                 return Err(Error::Storage("the request was given up while its keys were read".into()));
             }
             match self.index(fetched.namespace, &fetched.key) {
-                // It takes the place of an older one, or of one without its value.
+                // Replace an older record, or one fetched without its value.
                 Ok(index) => {
                     if let Some(former) = self.keys.get_mut(index) {
                         *former = fetched;
@@ -449,8 +450,8 @@ fn read(local: &LocalStore, wanted: WantedKey) -> Result<FetchedKey> {
     Ok(FetchedKey { namespace, key, with_value, record, version, mark, _interest: interest })
 }
 
-/// The same with a value that does not hold on to the block that it was read from: there may be as
-/// many blocks as keys.
+/// Copies a small value so that it does not pin the block it was read from. Otherwise each key could pin a
+/// block.
 fn standalone(mut found: Found) -> Found {
     if found.value.len() <= SHARED_BYTES_MAX {
         found.value = Bytes::copy_from_slice(&found.value);
@@ -458,7 +459,7 @@ fn standalone(mut found: Found) -> Found {
     found
 }
 
-/// The same without the value.
+/// Returns the metadata of an entry without its value.
 pub(crate) fn version_of(found: &Found) -> FoundVersion {
     let Found { version, sequence, kind, expires_at, tag, .. } = *found;
     FoundVersion { version, sequence, kind, expires_at, tag }
@@ -470,10 +471,9 @@ pub(crate) fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
     Error::NoNamespace(name.unwrap_or_default() + " any more: it was dropped")
 }
 
-/// Makes the trees of a namespace: all at once, when it is first written to.
+/// Creates all trees of a namespace on its first write.
 fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
-    // In a cluster a strong namespace gets its trees here only as long as they are not its members'
-    // matter.
+    // Once a strong namespace is replicated, its replicas create their own trees.
     let hold = local.standalone();
     if hold.is_none() && namespace.mode() == Mode::Strong {
         return Ok(());
@@ -491,8 +491,8 @@ fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
     Ok(())
 }
 
-/// A strong namespace has a history, of which a standalone node keeps nothing; of an available one
-/// only the newest counts.
+/// Returns the tree settings of a namespace. Strong namespaces have a version history, though a standalone
+/// node retains none of it. Available namespaces keep only the newest version.
 pub(crate) fn tree_settings(namespace: NamespaceId) -> TreeSettings {
     match namespace.mode() {
         Mode::Strong => TreeSettings::with_history(),

@@ -1,4 +1,4 @@
-//! A command as the node gets it.
+//! A command as passed to the node.
 
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Args, CommandSpec, Keyspace, Run};
@@ -6,7 +6,7 @@ use kvorum_model::{Args, CommandSpec, Keyspace, Run};
 /// One command to be executed.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// Where it is executed.
+    /// The namespace in which the command is executed.
     pub namespace: NamespaceId,
     /// The command's entry in the table.
     pub spec: &'static CommandSpec,
@@ -14,8 +14,8 @@ pub struct Request<'a> {
     pub args: Args<'a>,
 }
 
-/// A cursor says how far a scan came that others go on with: it can't be a part of something that
-/// is done as one.
+/// Returns whether any request is a `SCAN`. Its cursor is continued by later calls, so it cannot be part of
+/// an atomic unit.
 pub(crate) fn has_scan(requests: &[Request<'_>]) -> bool {
     requests.iter().any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::Scan)))
 }

@@ -1,4 +1,4 @@
-//! What the servers of nodes ask each other. The node carries the bytes and does not look at them.
+//! Requests between the servers of different nodes. The node treats their bytes as opaque.
 //!
 //! ```text
 //! question := version 5 (1) · bytes                     a call on the `Forward` channel
@@ -22,16 +22,16 @@ const QUESTION: u8 = 5;
 /// How long other nodes have to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// How the refusals begin of nodes that do not know a question.
+/// The prefix of the error returned by nodes that do not know a request type.
 const UNKNOWN: &str = "forwarded commands lack ";
 
 type Answering = dyn Fn(&[u8]) -> Result<Vec<u8>, String> + Send + Sync;
 
-/// How this node's server answers those of other nodes; empty before it runs.
+/// The handler for requests from other nodes' servers. Empty until this node's server runs.
 #[derive(Default)]
 pub(crate) struct ServerAnswers(RwLock<Option<Arc<Answering>>>);
 
-/// What became of a question to another node.
+/// The outcome of a request to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeAnswer {
@@ -47,7 +47,8 @@ impl Node {
         self.inner.settings.cluster.as_ref().map(|cluster| cluster.name.as_str())
     }
 
-    /// Sets how questions of other servers are answered. `answer` may block for a moment. It must not keep the node alive.
+    /// Sets the handler for requests from other servers. `answer` may block briefly. It must not keep the
+    /// node alive.
     pub fn answer_servers(&self, answer: impl Fn(&[u8]) -> Result<Vec<u8>, String> + Send + Sync + 'static) {
         *self.inner.server_answers.0.write() = Some(Arc::new(answer));
     }
@@ -83,7 +84,7 @@ pub(crate) fn others(cluster: &Cluster) -> Vec<StoreId> {
     stays.map(|(store, _)| *store).filter(|store| *store != cluster.me).collect()
 }
 
-/// Asks another node. The error is for people.
+/// Sends a request to another node. The error is a human-readable message.
 pub(crate) async fn ask(cluster: &Cluster, store: StoreId, body: &Bytes) -> Result<Bytes, String> {
     let call =
         cluster.transport.call(store, Lane::Data(0), Channel::Forward, body.clone(), ANSWER_WITHIN).await;
@@ -102,9 +103,9 @@ pub(crate) fn is_question(body: &[u8]) -> bool {
     body.first() == Some(&QUESTION)
 }
 
-/// The answer to another node.
+/// Handles a request from another node's server.
 pub(crate) async fn answer(inner: Arc<Inner>, body: Bytes) -> Result<Bytes, String> {
-    // It may look at files of the system, which the threads between nodes do not wait for.
+    // The handler may read system files, which must not block the peer network threads.
     let answering = tokio::task::spawn_blocking(move || {
         let answer = inner.server_answers.0.read().clone().ok_or("its server does not run")?;
         answer(body.get(1..).unwrap_or_default())

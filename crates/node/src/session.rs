@@ -1,4 +1,4 @@
-//! What passes between a connection and the node.
+//! The types exchanged between a connection and the node.
 
 use crate::consistency::Consistency;
 use crate::execute::Partly;
@@ -20,53 +20,52 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 pub use crate::request::Request;
 pub(crate) use crate::request::has_scan;
 
-/// Keys that a connection watches at most.
+/// The maximum number of keys that a connection may watch.
 const WATCHED_KEYS_MAX: usize = 65_536;
 
-/// What the node keeps for one connection between two calls.
+/// The per-connection state that the node keeps between calls.
 #[derive(Default)]
 pub struct Session {
-    /// Whether commands over all keys look at the shards that this node leads alone, as cluster
-    /// clients of the Redis protocol expect.
+    /// Whether keyspace commands cover only the shards that this node leads, as Redis Cluster clients expect.
     pub own_shards: bool,
-    /// What the connection asks of its reads and writes.
+    /// The connection's consistency and durability options.
     pub consistency: Consistency,
-    /// The id of the next request that writes: its retry under the same id, on whatever connection,
-    /// is not executed again.
+    /// The idempotency key of the next write request. A retry with the same key, on any connection, is not
+    /// executed again.
     pub request_id: Option<Bytes>,
     /// The rules that the scripts of this connection obey; `None`: its user has all rights.
     pub rules: Option<Bytes>,
-    /// By how many milliseconds the last reads may have been behind, at most; zero unless they were
-    /// stale.
+    /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
     pub age_ms: u64,
     pub(crate) fetched: Fetched,
-    /// Whether it has read elements of expanded collections: its next reads of collections take their latches at once.
+    /// Whether the connection has read elements of expanded collections. If so, its next collection reads
+    /// take their latches immediately.
     pub(crate) reads_elements: bool,
-    /// How far the request is that is executed piece by piece.
+    /// The progress of a request that is executed in chunks.
     pub(crate) partly: Option<Partly>,
-    /// Requests that others have executed in part.
+    /// Requests that other nodes have partially executed.
     pub(crate) partial_replies: Option<PartialReplies>,
-    /// What it wrote.
+    /// The position of the connection's writes.
     pub(crate) written: Written,
-    /// Whether the answer of another node was lost since [`Session::lost_answer`] was asked.
+    /// Whether a reply from another node was lost since the last call of [`Session::lost_answer`].
     pub(crate) lost_answer: Arc<AtomicBool>,
-    /// What its requests have waited for, and how much of that [`Session::waited`] has told.
+    /// The total wait times of the connection's requests, and the part that [`Session::waited`] has reported.
     pub(crate) waits: Arc<Waits>,
     told: Waited,
 }
 
-/// What a connection wrote, as far as it knows the outcome: `WAIT` asks which replicas have it.
+/// The position of a connection's writes whose outcome is known. `WAIT` checks which replicas have reached
+/// it.
 #[derive(Default)]
 pub(crate) struct Written {
-    /// In standalone mode: nothing that it wrote then is behind this in the log.
+    /// An upper bound on the log sequence of the writes made in standalone mode.
     pub(crate) sequence: Sequence,
-    /// Through members of groups: of each shard the highest op id. As many as there are shards at
-    /// most.
+    /// The highest op id written in each replicated shard. Bounded by the number of shards.
     pub(crate) shards: BTreeMap<ShardId, u64>,
 }
 
 impl Written {
-    /// Something was written to a shard; zero: nothing.
+    /// Records a write to a shard. A `version` of zero means that nothing was written.
     pub(crate) fn note(&mut self, shard: ShardId, version: u64) {
         if version > 0 {
             let highest = self.shards.entry(shard).or_default();
@@ -76,12 +75,12 @@ impl Written {
 }
 
 impl Session {
-    /// A new connection's.
+    /// Creates the session of a new connection.
     pub fn new() -> Session {
         Session::default()
     }
 
-    /// What it keeps of replies that wait for earlier ones, in bytes.
+    /// Returns the size in bytes of the replies that are buffered until earlier ones arrive.
     pub fn held_bytes(&self) -> usize {
         let bytes = self.partial_replies.as_ref().map_or(0, PartialReplies::bytes);
         usize::try_from(bytes).unwrap_or(usize::MAX)
@@ -92,13 +91,13 @@ impl Session {
         self.partial_replies.is_some()
     }
 
-    /// Whether the answer of another node was lost since the last call. A reply may then be that of an earlier execution, whose messages went
-    /// down with that node.
+    /// Returns whether a reply from another node was lost since the last call. If so, a reply may come from
+    /// an earlier execution whose messages were lost with that node.
     pub fn lost_answer(&mut self) -> bool {
         self.lost_answer.swap(false, Relaxed)
     }
 
-    /// What [`Node::serve`](crate::Node::serve) and its like have waited for since the last call.
+    /// Returns the wait times of [`Node::serve`](crate::Node::serve) and related methods since the last call.
     pub fn waited(&mut self) -> Waited {
         self.waits.since(&mut self.told)
     }
@@ -112,25 +111,24 @@ impl Session {
     }
 }
 
-/// How far [`Node::execute`](crate::Node::execute) came.
+/// The result of [`Node::execute`](crate::Node::execute).
 #[must_use]
 #[derive(Default)]
 pub struct Progress {
-    /// Requests that have been executed; as many replies were added.
+    /// The number of requests executed. One reply was appended for each.
     pub executed: usize,
-    /// Set if the request after those needs the disk: [`Prefetch::run`] it on a thread that may
-    /// block, give what it returns to [`Session::resume`], then execute the rest. It may block
-    /// again.
+    /// Set if the next request needs the disk. Call [`Prefetch::run`] on a thread that may block, pass the
+    /// result to [`Session::resume`], then execute the rest, which may block again.
     pub blocked: Option<Prefetch>,
-    /// Set if the replies rest on writes that are not durable yet: they may be sent when it
-    /// resolves; if it fails, its error is the reply to every one of them.
+    /// Set if the replies depend on writes that are not durable yet. They may be sent once it resolves. If it
+    /// fails, its error replaces every one of them.
     pub commit: Option<Commit>,
-    /// Set if the request after those also concerns other nodes, or needs replicated shards:
-    /// [`Node::serve`](crate::Node::serve) executes it. Never on a node without a cluster.
+    /// Set if the next request involves other nodes or replicated shards and must be executed by
+    /// [`Node::serve`](crate::Node::serve). Never set on a node without a cluster.
     pub elsewhere: bool,
 }
 
-/// What [`Node::transaction`](crate::Node::transaction) came to.
+/// The result of [`Node::transaction`](crate::Node::transaction).
 #[must_use]
 pub struct Transaction {
     /// The outcome.
@@ -145,24 +143,24 @@ pub enum Outcome {
     Done(Vec<Reply>),
     /// Not executed: a watched key has changed.
     Changed,
-    /// Not executed yet, because it needs the disk: as [`Progress::blocked`]; then all of it is
-    /// executed again.
+    /// Not executed yet, because it needs the disk. Proceed as for [`Progress::blocked`], then retry the
+    /// whole transaction.
     Blocked(Prefetch),
-    /// Not executed: [`Node::serve_transaction`](crate::Node::serve_transaction) does it, as
+    /// Not executed: use [`Node::serve_transaction`](crate::Node::serve_transaction). See
     /// [`Progress::elsewhere`].
     Elsewhere,
-    /// Surely not executed.
+    /// Certainly not executed.
     Refused(Error),
 }
 
-/// The keys that a connection watches, with what they were.
+/// The keys that a connection watches, with their state at the time of `WATCH`.
 #[derive(Default)]
 pub struct Watched {
     pub(crate) keys: Vec<(NamespaceId, Bytes, Watch)>,
 }
 
 impl Watched {
-    /// Nothing watched.
+    /// Creates an empty set.
     pub fn new() -> Watched {
         Watched::default()
     }
@@ -175,19 +173,18 @@ impl Watched {
         Ok(())
     }
 
-    /// Drops all (`UNWATCH`, and after `EXEC` and `DISCARD`).
+    /// Unwatches all keys (`UNWATCH`, and after `EXEC` and `DISCARD`).
     pub fn clear(&mut self) {
         self.keys.clear();
     }
 
-    /// Lets a transaction run only if the key has this version: 0 if it is absent. Of a key that is
-    /// watched already the first version counts.
+    /// Makes the transaction conditional on the key having this version, where 0 means absent. If the key is
+    /// already watched, the first version applies.
     pub fn expect(&mut self, namespace: NamespaceId, key: &[u8], version: u64) {
         self.add(namespace, key, if version == 0 { Watch::ABSENT } else { Watch::Version(version) });
     }
 
-    /// Adds a key. Of one that is watched already the first watch counts: it may have changed
-    /// since.
+    /// Adds a key. If it is already watched, the first watch is kept, because the key may have changed since.
     pub(crate) fn add(&mut self, namespace: NamespaceId, key: &[u8], watch: Watch) {
         if !self.keys.iter().any(|(of, known, _)| *of == namespace && *known == key) {
             self.keys.push((namespace, Bytes::copy_from_slice(key), watch));

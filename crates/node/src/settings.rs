@@ -14,32 +14,34 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NodeSettings {
-    /// The store's folder; made if missing.
+    /// The data directory. Created if missing.
     pub data_dir: PathBuf,
-    /// Where the write-ahead log lies, if not in the store's folder.
+    /// The directory of the write-ahead log, if it is not in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// Memory for write buffers, caches and filters, in bytes.
     pub memory_bytes: u64,
     /// Largest value, in bytes; `None` for the engine's default (an eighth of `memory_bytes`, at most 512 MiB).
     pub max_value_bytes: Option<u64>,
-    /// What flushes and compactions may read and write in a second, in bytes; 0: as much as the device gives.
+    /// The I/O rate limit of flushes and compactions, in bytes per second. 0 means unlimited.
     pub background_bytes_per_second: u64,
-    /// What the background scrub may read in a second, in bytes; 0 switches it off.
+    /// The read rate limit of the background scrub, in bytes per second. 0 disables the scrub.
     pub scrub_bytes_per_second: u64,
     /// For tests: makes rare paths common, by tiny memtables, short grace periods and frequent sweeps.
     #[doc(hidden)]
     pub stress: bool,
-    /// What a write survives once it is acknowledged. Can be changed at run time: [`Node::set_durability`](crate::Node::set_durability).
+    /// The durability class of acknowledged writes. Can be changed at run time with
+    /// [`Node::set_durability`](crate::Node::set_durability).
     pub durability: Durability,
-    /// The name of the available namespace behind `/v0/entity`.
+    /// The name of the available namespace served at `/v0/entity`.
     pub entity_namespace: String,
-    /// Shards of each numbered database, where this node is new or founds a cluster with nothing in it.
+    /// The number of shards per numbered database. Applies when the node is new or bootstraps an empty
+    /// cluster.
     pub database_shards: u16,
     /// The number of table and blob files that the store keeps open. `None`: the engine's default.
     pub open_files_max: Option<usize>,
-    /// Keep all of the write-ahead log, so that an empty data folder can be rebuilt from it.
+    /// Keeps the whole write-ahead log, so that an empty data directory can be rebuilt from it.
     pub keep_whole_wal: bool,
-    /// What a good clock may differ from another one, in milliseconds. One that differs more is taken for wrong.
+    /// The maximum tolerated clock skew, in milliseconds. A clock that differs more is considered wrong.
     pub max_clock_skew_ms: u64,
     /// How long a backup of a cluster is retried while a leader changes, a node leaves or a replica is filled.
     #[doc(hidden)]
@@ -48,10 +50,10 @@ pub struct NodeSettings {
     /// most [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
     #[doc(hidden)]
     pub packed: Option<PackedLimits>,
-    /// What is remembered of large sorted sets.
+    /// Settings of the caches for large sorted sets.
     #[doc(hidden)]
     pub ranks: RankSettings,
-    /// As one of a cluster's nodes; `None`: alone.
+    /// The cluster settings, or `None` for a node without a cluster.
     pub cluster: Option<ClusterSettings>,
 }
 
@@ -80,11 +82,11 @@ impl NodeSettings {
     }
 }
 
-/// What makes a node one of a cluster.
+/// The settings of a node that belongs to a cluster.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClusterSettings {
-    /// Its name, unique in the cluster. A new store under the name of a node that is gone takes its place.
+    /// The node's name, unique in the cluster. A new store under the name of a lost node replaces that node.
     pub name: String,
     /// Its failure domain, such as a rack or an availability zone; empty if it has none.
     pub zone: String,
@@ -92,32 +94,36 @@ pub struct ClusterSettings {
     pub listener: PeerListener,
     /// `host:port` at which other nodes reach it; `None`: the listener's address.
     pub advertise: Option<String>,
-    /// `host:port` of the RESP door as clients reach it; empty: there is none.
+    /// The `host:port` at which clients reach the RESP listener. Empty if there is none.
     pub resp: String,
-    /// `host:port` of the door for cluster clients as they reach it; empty: there is none.
+    /// The `host:port` at which Redis Cluster clients reach their listener. Empty if there is none.
     pub resp_cluster: String,
-    /// `host:port` of the HTTP door as clients reach it; empty: there is none.
+    /// The `host:port` at which clients reach the HTTP listener. Empty if there is none.
     pub http: String,
     /// How it finds its cluster when its store has none yet.
     pub bootstrap: Bootstrap,
-    /// It takes the place of the node of its name, or of the folder that its own was copied from, at once: an operator says that that one is gone for good.
+    /// Whether this node immediately replaces the node of the same name, or the node whose data directory it
+    /// was copied from. The operator thereby asserts that the old node is permanently gone.
     pub replaces: bool,
     /// The cluster secret, known to all its nodes and to no other process; `None`: every peer that
     /// reaches the listener is trusted.
     pub secret: Option<Vec<u8>>,
-    /// Files for mutual TLS between the nodes; `None`: without.
+    /// The files for mutual TLS between nodes. `None` disables TLS.
     pub tls: Option<PeerTls>,
-    /// Called several times a second on threads that serve other nodes, to give back what an allocator keeps for them.
+    /// Called several times a second on the threads that serve other nodes, to release memory that the
+    /// allocator caches for them.
     pub tidy: Option<fn()>,
-    /// Threads that carry data between the nodes and serve clients, too: see [`Node::network_threads`](crate::Node::network_threads). 0: one thread
-    /// carries the data alone, and a server has others, which wake it for each command that concerns another node.
+    /// The number of threads that carry peer traffic and also serve clients: see
+    /// [`Node::network_threads`](crate::Node::network_threads). With 0, one dedicated thread carries peer
+    /// traffic, and the server's own threads wake it for each command that involves another node.
     pub threads: usize,
 }
 
-/// Files for mutual TLS between nodes, PEM. Certificates must be good for the host in the node's peer address, for server and client authentication.
+/// The PEM files for mutual TLS between nodes. Certificates must be valid for the host in the node's peer
+/// address, for both server and client authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTls {
-    /// This node's certificate, with those between it and the authority.
+    /// This node's certificate, with any intermediate certificates.
     pub certificate_file: PathBuf,
     /// Its private key.
     pub key_file: PathBuf,
@@ -126,7 +132,8 @@ pub struct PeerTls {
 }
 
 impl ClusterSettings {
-    /// A node of this name behind this listener, which founds a cluster of its own that others may join.
+    /// Returns the settings of a node with this name and listener that bootstraps a new cluster, which others
+    /// may join.
     pub fn new(name: impl Into<String>, listener: PeerListener) -> ClusterSettings {
         ClusterSettings {
             name: name.into(),
@@ -150,11 +157,12 @@ impl ClusterSettings {
 /// other node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// It founds one of its own, with the data that it has.
+    /// Bootstraps a new cluster with the node's existing data.
     Alone,
-    /// All nodes get the same list of names and addresses (`host:port`), itself among them, and found a cluster if each of them says that it is new.
+    /// All nodes get the same list of names and addresses (`host:port`), including their own, and bootstrap a
+    /// cluster if each reports that it is new.
     Peers(Vec<(String, String)>),
-    /// It asks the node at this address (`host:port`) to let it in.
+    /// Joins the cluster of the node at this address (`host:port`).
     Join(String),
 }
 
@@ -166,10 +174,10 @@ pub struct PeerListener {
 }
 
 impl PeerListener {
-    /// Binds `address`; with port 0 the system chooses one.
+    /// Binds `address`. With port 0 the system chooses one.
     ///
     /// # Errors
-    /// What the system says, such as an address in use.
+    /// Returns the operating system's error, such as an address in use.
     pub fn bind(address: SocketAddr) -> io::Result<PeerListener> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! Shards: a tree each, and what a writer must hold to write to it.
+//! Shards: each has a tree and a latch that writers must hold.
 
 use crate::fetching::Fetching;
 use crate::namespaces::Table;
@@ -13,17 +13,18 @@ use smallvec::SmallVec;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::*};
 
-/// Keys of one item at most; the next write opens another.
+/// The maximum number of keys per item. The next write opens a new item.
 const ITEM_KEYS_MAX: u32 = 1024;
 
-/// Serials that one buffer can use at most: closer to the end a writer takes a new epoch first.
+/// The maximum number of serials that one input buffer can use. With fewer left, a writer first starts a new
+/// epoch.
 const SERIALS_RESERVE: u64 = 1 << 24;
 
 /// A shard.
 pub(crate) struct Shard {
     /// Its tree, once the namespace was written to.
     pub(crate) tree: TreeCell,
-    /// What a writer holds. Never across a wait for the disk.
+    /// The latch that writers hold. Never held across disk I/O.
     latch: Mutex<Writer>,
     /// Whether its replica gets ticks.
     ticks: AtomicBool,
@@ -38,7 +39,7 @@ impl Shard {
         }
     }
 
-    /// Its replica was stepped: `true` if it gets no ticks yet.
+    /// Marks the replica as ticking after it was stepped. Returns `true` if it was not ticking before.
     pub(crate) fn begins_to_tick(&self) -> bool {
         !self.ticks.swap(true, AcqRel)
     }
@@ -49,7 +50,7 @@ impl Shard {
         self.ticks.load(std::sync::atomic::Ordering::Acquire)
     }
 
-    /// Its member is idle. Said under the latch.
+    /// Marks the replica as idle. Must be called under the latch.
     pub(crate) fn rests(&self) {
         self.ticks.store(false, Release);
     }
@@ -59,9 +60,9 @@ impl Shard {
     }
 }
 
-/// The tree of a shard, found without a lock. A replica that is filled from files gets another one;
-/// that is rare, and handles are small: those of the former ones stay until the shard is dropped,
-/// so that a reader of one needs no reference count.
+/// The tree of a shard, readable without a lock. A replica that is rebuilt from files gets a new tree. That
+/// is rare and handles are small, so old handles are kept until the shard is dropped, and readers need no
+/// reference count.
 #[derive(Default)]
 pub(crate) struct TreeCell {
     tree: OnceLock<Tree>,
@@ -74,12 +75,12 @@ impl TreeCell {
         self.last().tree.get()
     }
 
-    /// The first tree; nothing if there is one.
+    /// Sets the first tree. Fails if there is one already.
     pub(crate) fn set(&self, tree: Tree) -> Result<(), Tree> {
         self.tree.set(tree)
     }
 
-    /// From now on it is this tree.
+    /// Makes `tree` the current tree.
     pub(crate) fn replace(&self, tree: &Tree) {
         if self.get().is_some_and(|last| last.id() == tree.id()) || self.set(tree.clone()).is_ok() {
             return;
@@ -101,18 +102,18 @@ impl TreeCell {
 pub(crate) struct Writer {
     epoch: u64,
     serial: u64,
-    /// As `(epoch, serial)`, of the last batch that the store took.
+    /// The `(epoch, serial)` of the last batch that the store accepted.
     taken: (u64, u64),
     /// Keys in the item that is open; `None`: the next write opens one.
     open: Option<u32>,
-    /// Highest op id that the store took; below it nothing is written again.
+    /// The highest op id that the store accepted. No lower one is written again.
     last: u64,
     /// The sequence of the last batch with writes to any of the shards latched with this one.
     sequence: Sequence,
-    /// A floor to be.
+    /// The next candidate for the tree's floor.
     floor: Floor,
     pub(crate) fetching: Fetching,
-    /// In a cluster: this node's member of the shard's group, if it has one.
+    /// This node's replica of the shard, if it has one.
     pub(crate) replica: Option<Box<ShardReplica>>,
 }
 
@@ -131,7 +132,8 @@ impl Writer {
         }
     }
 
-    /// The op id that a command's write gets. `rewritten_at`: where its key was written last in this buffer.
+    /// Returns the op id that a command's write will get. `rewritten_at` is the op id of the key's last write
+    /// in this buffer.
     pub(crate) fn next(&self, rewritten_at: Option<u64>) -> u64 {
         let serial = if self.joins(rewritten_at) { self.serial } else { self.serial + 1 };
         op_id(self.epoch, serial)
@@ -144,7 +146,8 @@ impl Writer {
         has_room && rewritten_at != Some(op_id(self.epoch, self.serial))
     }
 
-    /// Before the writes of a command, for each of them: ends the open item if one of them can't join it.
+    /// Closes the open item if the write cannot join it. Called for each write of a command before any is
+    /// made.
     pub(crate) fn prepare(&mut self, rewritten_at: Option<u64>) {
         if !self.joins(rewritten_at) {
             self.open = None;
@@ -159,13 +162,13 @@ impl Writer {
         op_id(self.epoch, self.serial)
     }
 
-    /// In a cluster the member says which op id comes next, and how far the shard was written to.
+    /// Adopts the replica's next op id and the sequence of its last write.
     pub(crate) fn follow_replica(&mut self, next: OpId, sequence: Sequence) {
         (self.epoch, self.serial, self.open) = (next.epoch().get().into(), next.serial() - 1, None);
         self.sequence = sequence;
     }
 
-    /// The next write opens an item.
+    /// Closes the open item, so that the next write opens a new one.
     pub(crate) fn close(&mut self) {
         self.open = None;
     }
@@ -181,7 +184,7 @@ impl Writer {
         (self.epoch, self.serial, self.open) = (epoch, 0, None);
     }
 
-    /// The store took all that was written, at `sequence`: the op ids are used for ever.
+    /// Records that the store accepted all pending writes at `sequence`. Their op ids are permanently used.
     pub(crate) fn taken(&mut self, sequence: Sequence) {
         self.sequence = sequence;
         self.taken = (self.epoch, self.serial);
@@ -190,32 +193,34 @@ impl Writer {
         }
     }
 
-    /// The store took nothing of what was written since: its op ids name nothing and come again.
+    /// Records that the store refused the pending writes. Their op ids are reused.
     pub(crate) fn refused(&mut self) {
         (self.epoch, self.serial) = self.taken;
         self.open = None;
     }
 
-    /// The op id below which no history is needed: one that is durable, everything up to `synced` being so, and that was the last one at
-    /// `kept_since`. `None` if there is no new one.
+    /// Returns the op id below which no history is needed: one that is durable, given that everything up to
+    /// `synced` is, and that was the latest no later than `kept_since`. Returns `None` if there is no new
+    /// one.
     pub(crate) fn next_floor(&mut self, synced: Sequence, now_ms: u64, kept_since: u64) -> Option<u64> {
         let Floor { op, sequence, noted_ms } = self.floor;
         let is_ripe = sequence > 0 && sequence <= synced && noted_ms <= kept_since;
         if is_ripe || sequence == 0 {
-            // The next round's.
+            // Choose the candidate for the next round.
             let sequence = if self.last > op { self.sequence } else { 0 };
             self.floor = Floor { op: self.last.max(op), sequence, noted_ms: now_ms };
         }
         is_ripe.then_some(op)
     }
 
-    /// Nothing above this op id was written; the one before the first of the epoch if nothing was.
+    /// Returns an upper bound on the op ids written. If nothing was written, this is the id before the
+    /// epoch's first.
     pub(crate) fn last_op(&self) -> OpId {
         let first = op_id(self.epoch, 0);
         OpId::from_version(self.last.max(first))
     }
 
-    /// Nothing was written to the shard behind this sequence.
+    /// Returns an upper bound on the sequence of the shard's writes.
     pub(crate) fn sequence(&self) -> Sequence {
         self.sequence
     }
@@ -231,7 +236,7 @@ impl Writer {
 #[derive(Default, Clone, Copy)]
 struct Floor {
     op: u64,
-    /// What must be durable first; 0: it was set.
+    /// The sequence that must be durable first, or 0 if the floor has been set.
     sequence: Sequence,
     /// When it was the last op id.
     noted_ms: u64,
@@ -241,7 +246,7 @@ struct Floor {
 #[derive(Default, Clone)]
 pub(crate) struct ShardSet(SmallVec<[Word; 4]>);
 
-/// Some of 64 neighbouring shards.
+/// A bitmap of 64 adjacent shards.
 #[derive(Clone, Copy)]
 struct Word {
     /// The namespace, and which of its words this is.
@@ -249,7 +254,7 @@ struct Word {
     bits: u64,
 }
 
-/// Words of a namespace at most, as a power of two.
+/// The base-2 logarithm of the maximum number of words per namespace.
 const WORDS_BITS: u32 = 4;
 
 const _: () = assert!(SHARDS_MAX as usize <= 64 << WORDS_BITS, "a bit for each shard");
@@ -295,7 +300,7 @@ impl ShardSet {
     }
 }
 
-/// Latches that are held together, taken in order, so that no two holders wait for each other.
+/// A set of held latches. They are acquired in shard order to prevent deadlocks.
 pub(crate) struct Latches<'n> {
     /// In the order of the shards.
     held: SmallVec<[(ShardId, MutexGuard<'n, Writer>); SHARDS_DEFAULT as usize]>,

@@ -13,7 +13,7 @@ use kvorum_catalog::namespace::Mode;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU8, Ordering::*};
 
-/// How a node of a cluster keeps what the map gives it.
+/// Whether a node of a cluster runs standalone or replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum ReplicationMode {
@@ -22,7 +22,7 @@ pub(crate) enum ReplicationMode {
     /// Standalone. Comes first or never: only replicas understand the data of a store that was
     /// replicated once.
     Standalone,
-    /// By members of groups.
+    /// Commands are executed through the shards' replicas.
     Replicated,
 }
 
@@ -43,7 +43,7 @@ impl StandaloneMode {
         }
     }
 
-    /// From here on the node does everything by itself.
+    /// Enters standalone mode.
     pub(crate) fn begin(&self) {
         debug_assert_eq!(
             self.replication_mode(),
@@ -53,15 +53,14 @@ impl StandaloneMode {
         self.replication_mode.store(ReplicationMode::Standalone as u8, Release);
     }
 
-    /// From here on replicas do everything. Waits for running evaluations; they are short and never
-    /// block on I/O.
+    /// Switches to replicated mode. Waits for running evaluations, which are short and never block on I/O.
     pub(crate) fn end(&self) {
         // New evaluations are refused, and do not queue behind the running ones.
         self.replication_mode.store(ReplicationMode::Replicated as u8, Release);
         drop(self.held.write());
     }
 
-    /// The right to execute commands, as long as the node is standalone.
+    /// Returns a guard for executing commands, if the node is standalone.
     pub(crate) fn guard(&self) -> Option<StandaloneGuard<'_>> {
         Some(StandaloneGuard { held: Some(self.hold()?) })
     }
@@ -75,20 +74,20 @@ impl StandaloneMode {
     }
 }
 
-/// While this is held the node keeps all of its strong namespaces by itself.
+/// Keeps the node in standalone mode while it is held.
 pub(crate) struct StandaloneGuard<'n> {
-    /// In a cluster.
+    /// Set only in a cluster.
     held: Option<RwLockReadGuard<'n, ()>>,
 }
 
 impl StandaloneGuard<'_> {
-    /// Of a node without a cluster, which is always standalone.
+    /// Returns the guard of a node without a cluster, which is always standalone.
     pub(crate) fn without_cluster() -> StandaloneGuard<'static> {
         StandaloneGuard { held: None }
     }
 
-    /// Whether the node executes commands in a namespace by itself. In a cluster only in strong ones that the map has shards of: a node that
-    /// comes later must find them there.
+    /// Returns whether commands in `namespace` run in standalone mode. In a cluster this requires a strong
+    /// namespace whose shards are in the cluster map, because a node that joins later must find them there.
     pub(crate) fn covers(&self, namespace: &Namespace) -> bool {
         self.held.is_none() || (namespace.id.mode() == Mode::Strong && namespace.is_in_use())
     }

@@ -1,4 +1,4 @@
-//! Figures about a node.
+//! Node statistics.
 
 use crate::backup::SaveStats;
 use crate::census::Census;
@@ -9,7 +9,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::StoreStats;
 use std::time::Duration;
 
-/// Figures about a node, for `INFO` and `/metrics`.
+/// The statistics of a node, for `INFO` and `/metrics`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NodeStats {
@@ -25,18 +25,17 @@ pub struct NodeStats {
     pub poisoned: Option<String>,
     /// Checkpoints and backups.
     pub saves: SaveStats,
-    /// Keys of all namespaces that have expired on this node, dropped namespaces included.
+    /// The number of keys that have expired on this node, including those of dropped namespaces.
     pub expired_keys: u64,
-    /// Large collections that no key led to any more, and that were purged for it.
+    /// The number of large collections that were purged because no key referred to them.
     pub orphans_purged: u64,
-    /// Figures of the storage engine, by name, for `/metrics`.
+    /// The storage engine's statistics by name, for `/metrics`.
     pub engine: Vec<(&'static str, u64)>,
-    /// Figures of its part in the available namespaces of a cluster, by name; none without a
-    /// cluster.
+    /// The statistics of leaderless replication by name. Empty without a cluster.
     pub available: Vec<(&'static str, u64)>,
 }
 
-/// Figures about a namespace.
+/// The statistics of a namespace.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NamespaceStats {
@@ -44,32 +43,33 @@ pub struct NamespaceStats {
     pub namespace: NamespaceId,
     /// Its name.
     pub name: String,
-    /// About how many keys it has, entries of older versions and tombstones counted in; `DBSIZE` counts exactly.
+    /// An estimate of the number of keys that includes older versions and tombstones. `DBSIZE` counts
+    /// exactly.
     pub keys_estimate: u64,
     /// Bytes of its tables on disk, and of its memtables.
     pub bytes: u64,
-    /// What [`Node::count_keys`] counted last; `None`: nothing yet.
+    /// The last result of [`Node::count_keys`], or `None` if there is none yet.
     pub census: Option<Census>,
-    /// Keys that have expired on this node, as far as reads and the storage engine have come across them.
+    /// The number of expired keys that reads and the storage engine have encountered on this node.
     pub expired: u64,
 }
 
 impl Node {
-    /// Counts the keys of all namespaces, unless that was done just now, or another thread does it
-    /// and takes long. Blocks, for a second or so where there are many.
+    /// Counts the keys of all namespaces, unless a recent count is cached or another thread is in a long
+    /// count. Blocks, for about a second if there are many keys.
     ///
     /// # Errors
-    /// What can't be read.
+    /// Fails if the store cannot be read.
     pub fn count_keys(&self) -> Result<()> {
         self.inner.censuses.count(&self.inner)
     }
 
-    /// Begins to count anew what clients may reset: keys that have expired.
+    /// Resets the statistics that clients may reset: the count of expired keys.
     pub fn reset_stats(&self) {
         self.inner.timings.expired.reset();
     }
 
-    /// Figures for `INFO` and `/metrics`.
+    /// Returns the statistics for `INFO` and `/metrics`.
     pub fn stats(&self) -> NodeStats {
         let inner = &*self.inner;
         let used = inner.namespaces.all().filter(|namespace| inner.trees(namespace.id).next().is_some());
@@ -129,7 +129,7 @@ fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
     figures
 }
 
-/// What is kept in memory, in bytes.
+/// Returns the memory usage, in bytes.
 fn memory(stats: &StoreStats) -> [(&'static str, u64); 3] {
     [
         ("memtable_bytes", stats.memtable_bytes),
@@ -138,7 +138,7 @@ fn memory(stats: &StoreStats) -> [(&'static str, u64); 3] {
     ]
 }
 
-/// Files, and what was written to them.
+/// Returns the statistics of files and disk writes.
 fn disk(stats: &StoreStats) -> [(&'static str, u64); 17] {
     let compaction = &stats.compaction;
     [

@@ -1,4 +1,4 @@
-//! What a node measures of itself while it runs.
+//! The measurements that a node collects while it runs.
 
 use crate::durations::{DurationCounter, HeldUp};
 use crate::expired::ExpiredKeys;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Timings {
-    /// How long writes took until they were as durable as asked.
+    /// How long writes took to reach the requested durability.
     pub(crate) commits: DurationCounter,
     /// How long requests waited for keys that were not in memory.
     pub(crate) disk_reads: DurationCounter,
@@ -18,16 +18,16 @@ pub(crate) struct Timings {
     pub(crate) log_syncs: Arc<DurationCounter>,
     /// The syncs of the log that are in progress.
     pub(crate) running_syncs: Arc<RunningSyncs>,
-    /// For how long writes were held back, because the device was slower.
+    /// The total time for which writes were stalled because the device could not keep up.
     pub(crate) stalls: HeldUp,
-    /// How far other members are behind.
+    /// The replication lag of other replicas.
     pub(crate) lags: Lags,
     /// How many keys have expired.
     pub(crate) expired: Arc<ExpiredKeys>,
 }
 
 impl Timings {
-    /// The parts of a store, whose log is measured, and whose expired keys are counted.
+    /// Wraps `storage` so that log syncs are timed and expired keys are counted.
     pub(crate) fn measured(&self, storage: Parts, settings: &NodeSettings) -> Parts {
         let fs = MeasuredFs {
             below: storage.fs,

@@ -1,5 +1,5 @@
-//! Which nodes serve which hash slots, for cluster clients of the Redis protocol: of namespace `0`,
-//! the only one that they know.
+//! The mapping of hash slots to nodes for Redis Cluster clients. It covers namespace `0`, the only one that
+//! they use.
 
 use crate::keyspace::keys_in_slot;
 use crate::node::Node;
@@ -30,9 +30,9 @@ pub struct Topology {
 pub struct TopologyNode {
     /// 40 hexadecimal digits.
     pub id: String,
-    /// `host:port` of its door for cluster clients; `None`: it has none.
+    /// The `host:port` of the node's listener for cluster clients, if it has one.
     pub address: Option<String>,
-    /// Whether it is there.
+    /// Whether the node is up.
     pub is_up: bool,
 }
 
@@ -44,14 +44,14 @@ pub struct SlotRange {
     pub first: u16,
     /// The last slot.
     pub last: u16,
-    /// The place of its leader among the nodes; `None`: it has none at the moment.
+    /// The leader's index in the list of nodes, or `None` if there is currently no leader.
     pub leader: Option<usize>,
     /// Whether this node reaches the leader and a majority of the replicas.
     pub is_served: bool,
 }
 
 impl Node {
-    /// The nodes of its cluster, to let one rest, or go.
+    /// Returns a handle for draining and removing the cluster's nodes.
     pub fn nodes(&self) -> Nodes {
         Nodes { cluster: self.inner.cluster.get().cloned() }
     }
@@ -82,7 +82,7 @@ impl Node {
         (!address.is_empty()).then(|| address.clone())
     }
 
-    /// Keys of a slot that are on this node, at most so many.
+    /// Returns up to `max` keys of a slot that are stored on this node.
     pub async fn keys_in_slot(&self, slot: u16, max: usize) -> Result<Vec<Bytes>> {
         let node = self.clone();
         let zero = self.current(NamespaceId::ZERO);

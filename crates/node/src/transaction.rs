@@ -1,4 +1,4 @@
-//! `MULTI`/`EXEC` and `WATCH`: several requests as one.
+//! `MULTI`/`EXEC` and `WATCH`: atomic execution of several requests.
 
 use crate::execute::{
     Isolation, LocalEvaluation, NotAlone, Plan, Proposed, Seeds, Transacted, commit, idempotency_record_key,
@@ -14,7 +14,8 @@ use kvorum_replica::Outbox;
 use kvorum_sync::OpId;
 use std::sync::Arc;
 
-/// What the node executes alone; [`Outcome::Elsewhere`] if that is not all of it.
+/// Executes a transaction in standalone mode. Returns [`Outcome::Elsewhere`] if any part of it cannot run in
+/// that mode.
 pub(crate) fn transaction(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -31,7 +32,8 @@ pub(crate) fn transaction(
         .unwrap_or_else(|NotAlone| elsewhere())
 }
 
-/// As [`transaction`], over shards of whose groups this node is the only member. `carry_out` gets what their replicas want.
+/// Like [`transaction`], for shards whose only replica is on this node. `carry_out` receives the replicas'
+/// output.
 pub(crate) fn transaction_of_groups(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -88,7 +90,7 @@ fn execute(
     };
     let (sequence, durability) = evaluation.rests_on();
     let proposed = evaluation.take_proposed();
-    // The latches are given back before anything fetched is dropped, which takes them.
+    // Release the latches first: dropping fetched data acquires them.
     drop(evaluation);
     fetched.seed = seeds.first(0);
     let outcome = transacted.unwrap_or_else(|work| Outcome::Blocked(Prefetch::new(local, work, fetched)));
@@ -105,7 +107,7 @@ fn execute(
     Ok(Transaction { outcome, commit: commit(local, sequence, durability) })
 }
 
-/// Adds keys to `watched`, or answers what is to be read first.
+/// Adds keys to `watched`, or returns the prefetch that must run first.
 pub(crate) fn watch(
     local: &Arc<LocalStore>,
     session: &mut Session,

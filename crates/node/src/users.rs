@@ -1,5 +1,6 @@
-//! The users of the server's clients. A node alone keeps them in its store; in a cluster they are in the map, and each node copies them to its store, so that it
-//! has them at once after a start, and its backups contain them. What their rules mean is the server's matter.
+//! User accounts. A node without a cluster keeps them in its store. In a cluster they are in the cluster map,
+//! and each node copies them to its store, so that they are available right after a restart and included in
+//! backups. The server interprets their rules.
 
 use crate::execute::ScriptGuard;
 use crate::local_store::LocalStore;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a change waits for this node's own copy of the map, which has it then.
+/// How long a change waits to appear in this node's copy of the cluster map.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 
 impl Node {
@@ -23,13 +24,13 @@ impl Node {
         self.inner.users.newest()
     }
 
-    /// Whether the node knows the users of its cluster. Until then it is not known who may do what.
+    /// Returns whether the node knows the users of its cluster. Until it does, permissions cannot be checked.
     pub fn knows_users(&self) -> bool {
         let users = &self.inner.users;
         users.control.get().is_none_or(|control| control.map().is_founded() || users.is_stored(1))
     }
 
-    /// Whether changes of the users reach this node: it is alone, or reaches a majority of its cluster.
+    /// Returns whether changes to users reach this node: it has no cluster, or it reaches a majority.
     pub fn reaches_majority(&self) -> bool {
         self.inner
             .users
@@ -38,7 +39,8 @@ impl Node {
             .is_none_or(|control| control.reaches_majority() && !control.is_diverged())
     }
 
-    /// Sets how the rules are compiled that come with scripts. Without it such scripts are refused. Only the first call counts.
+    /// Sets the compiler for the access rules that accompany scripts. Without one, such scripts are refused.
+    /// Only the first call has an effect.
     pub fn guard_scripts(
         &self,
         compile: impl Fn(&[u8], &str) -> Result<Arc<dyn ScriptGuard>, ErrorReply> + Send + Sync + 'static,
@@ -70,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Changes the users, durably, and in a cluster for all nodes: others follow within a second. Returns whether the change was made for the
-    /// present users.
+    /// Changes the users durably. In a cluster the other nodes follow within a second. Returns whether the
+    /// change was applied, which requires that it was based on the current users.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
         let Some(control) = self.inner.users.control.get() else {
             let node = self.clone();
@@ -94,7 +96,7 @@ impl Node {
 }
 
 impl LocalStore {
-    /// Changes the users of a node alone. Blocks.
+    /// Changes the users of a node without a cluster. Blocks.
     fn change_users(&self, change: &UsersChange) -> Result<bool> {
         let _one = self.users.changing.lock();
         let mut users = Users::clone(&self.users.known.read());

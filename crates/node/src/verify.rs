@@ -1,4 +1,4 @@
-//! Comparing replicas: digests of keys and versions, of every shard, at every node that keeps it.
+//! Compares the replicas of every shard by digests of their keys and versions.
 
 use crate::node::Node;
 use crate::runtime::Cluster;
@@ -14,53 +14,55 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often shards are looked at again that are written to meanwhile: all of them, then all once more, so that many take no longer than one.
+/// The maximum number of rounds for shards that are written concurrently. Each round covers all open shards,
+/// so many shards take no longer than one.
 const ROUNDS: usize = 20;
 
-/// Between two rounds.
+/// The pause between rounds.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// What expires so soon counts as expired at all members: some may have dropped it by now.
+/// Entries that expire within this time count as expired on all replicas, because some may already have
+/// dropped them.
 const EXPIRES_SOON_MS: u64 = 3_600_000;
 
-/// What a comparison of all replicas came to.
+/// The result of comparing all replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Verified {
-    /// Of each shard that is in use.
+    /// The result for each shard in use.
     pub shards: Vec<VerifiedShard>,
 }
 
-/// What a comparison of the replicas of a shard came to.
+/// The result of comparing the replicas of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct VerifiedShard {
     /// The namespace's name.
     pub namespace: String,
-    /// Its place in the namespace.
+    /// The shard's index in the namespace.
     #[serde(rename = "place")]
     pub index: u16,
-    /// The nodes that keep it.
+    /// The nodes that store the shard.
     pub nodes: Vec<String>,
-    /// Whether they have the same; `None` if that could not be found out.
+    /// Whether the replicas are equal, or `None` if that could not be determined.
     pub equal: Option<bool>,
-    /// WriteReason not, or where they differ.
+    /// Why equality could not be determined, or where the replicas differ.
     pub detail: String,
 }
 
 impl Verified {
-    /// Shards whose replicas have not the same.
+    /// Returns the number of shards whose replicas differ.
     pub fn differing(&self) -> usize {
         self.shards.iter().filter(|shard| shard.equal == Some(false)).count()
     }
 
-    /// Shards of which it could not be found out.
+    /// Returns the number of shards whose equality could not be determined.
     pub fn unknown(&self) -> usize {
         self.shards.iter().filter(|shard| shard.equal.is_none()).count()
     }
 }
 
 impl Node {
-    /// Compares the replicas of all shards in use, in both modes: all nodes read all that they keep. What is written meanwhile is waited for; a shard
-    /// that never rests is of unknown equality.
+    /// Compares the replicas of all shards in use, in both modes. Every node reads all of its data.
+    /// Concurrent writes are waited for; the result for a shard that is never idle is unknown.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a node without a cluster, which has nothing to compare.
@@ -94,17 +96,17 @@ impl Node {
     }
 }
 
-/// Two nodes that should keep the same, and a slot in which they do not.
+/// Two nodes that should have the same data, and a slot in which they differ.
 type Difference = (StoreId, StoreId, u16);
 
-/// A shard, as far as it was looked at.
+/// The progress of verifying one shard.
 struct ShardCheck {
     shard: ShardId,
     mode: Mode,
-    /// What came of it so far.
+    /// The latest result.
     said: Option<VerifiedShard>,
     is_over: bool,
-    /// Of an available namespace: what has differed each time.
+    /// In an available namespace: the differences seen in every round.
     differ: Option<BTreeSet<Difference>>,
 }
 
@@ -151,7 +153,7 @@ impl Verifying<'_> {
         stores.map(|store| self.name(*store)).collect::<Vec<_>>().join(", ")
     }
 
-    /// Nodes that can't be reached, and are not waited for; and the others.
+    /// Splits `stores` into the unreachable nodes, which are not waited for, and the rest.
     fn apart(&self, stores: &[StoreId]) -> (Vec<StoreId>, Vec<StoreId>) {
         let is_here = |store: &StoreId| *store == self.cluster.me || self.cluster.transport.is_up(*store);
         stores.iter().copied().partition(|store| !is_here(store))
@@ -166,7 +168,7 @@ impl Verifying<'_> {
         self.verified(shard, stores, None, detail)
     }
 
-    /// The members of a group at the same point of its history.
+    /// Compares the replicas of a strong shard at the same version.
     async fn strong(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let members = self.map.shards.get(&shard).map(|row| row.members().as_slice().to_vec());
@@ -217,7 +219,7 @@ impl Verifying<'_> {
         }
     }
 
-    /// Each two nodes, as far as both should keep the same.
+    /// Compares each pair of nodes on the data that both should store.
     async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let order = self.service().placement();
@@ -238,7 +240,7 @@ impl Verifying<'_> {
                 now.extend(ones.symmetric_difference(&others).map(|(slot, _)| (*one, *other, *slot)));
             }
         }
-        // What differs every time is no write in flight.
+        // A difference that persists across rounds is not a write in flight.
         let both = match &check.differ {
             Some(before) => before.intersection(&now).copied().collect(),
             None => now,

@@ -1,4 +1,4 @@
-//! What the requests of a connection waited for, for the log of slow commands.
+//! The wait times of a connection's requests, for the slow log.
 
 use crate::durations::HeldUp;
 use kvorum_catalog::boot_time::now;
@@ -6,24 +6,24 @@ use kvorum_sync::Moment;
 use std::ops::Add;
 use std::time::Duration;
 
-/// For how long requests waited for what. What several wait for at the same time counts once.
+/// Wait times by cause. Overlapping waits count once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Waited {
-    /// For reads from the disk.
+    /// The time spent waiting for disk reads.
     pub disk: Duration,
-    /// For the commit of what they wrote, and for the confirmation of what they read.
+    /// The time spent waiting for writes to commit and reads to be confirmed.
     pub commit: Duration,
-    /// For other nodes, with all that these did, and for a shard without a leader to get one.
+    /// The time spent waiting for other nodes, including their work, and for a shard to get a leader.
     pub forward: Duration,
 }
 
 impl Waited {
-    /// All of it.
+    /// Returns the sum of all wait times.
     pub fn total(self) -> Duration {
         self.disk + self.commit + self.forward
     }
 
-    /// The mean of so many requests.
+    /// Returns the mean over `requests` requests.
     #[must_use]
     pub fn each(self, requests: u32) -> Waited {
         let part = |time: Duration| time / requests.max(1);
@@ -51,7 +51,7 @@ impl Add for Waited {
     }
 }
 
-/// Adds up what one connection waits for.
+/// Accumulates the wait times of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     disk: HeldUp,
@@ -64,24 +64,25 @@ fn note(to: &HeldUp, from: Moment, micros: u64) {
 }
 
 impl Waits {
-    /// A read from the disk began then, and is done.
+    /// Records a disk read that started at `begun` and has just finished.
     pub(crate) fn read(&self, begun: Moment) {
         note(&self.disk, begun, now().micros_since(begun));
     }
 
-    /// All was executed then, and its replies may be sent now. Until then it waited for the disk for so long.
+    /// Records that the replies of requests executed at `executed_at` may now be sent. `read_micros` of that
+    /// time was spent on disk reads.
     pub(crate) fn committed(&self, executed_at: Moment, read_micros: u64) {
         let micros = now().micros_since(executed_at);
         note(&self.disk, executed_at, read_micros.min(micros));
         note(&self.commit, executed_at.after_micros(read_micros), micros.saturating_sub(read_micros));
     }
 
-    /// Something was asked of other nodes then, or waited for them, and is done.
+    /// Records a wait for other nodes that started at `begun` and has just finished.
     pub(crate) fn forwarded(&self, begun: Moment) {
         note(&self.forward, begun, now().micros_since(begun));
     }
 
-    /// What was added since `before`, which then is what there is now.
+    /// Returns the increase since `before` and updates `before` to the current totals.
     pub(crate) fn since(&self, before: &mut Waited) -> Waited {
         let all =
             Waited { disk: self.disk.total(), commit: self.commit.total(), forward: self.forward.total() };

@@ -1,5 +1,5 @@
-//! A walk over the keys of a snapshot: what `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` read, of a
-//! single shard or of all shards of a namespace. Blocks.
+//! Iterates over the keys of a snapshot for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`, in one shard or in all
+//! shards of a namespace. All functions block.
 
 use bytes::Bytes;
 use kvorum_catalog::keys::{keys_estimate, range};
@@ -10,13 +10,13 @@ use kvorum_engine::{Found, Snapshot, Tree};
 use kvorum_model::{ScanOptions, TAG_STRING, gone_since, literal_prefix, pattern_matches};
 use std::collections::BTreeSet;
 
-/// Bytes of keys in one reply of `SCAN` above which it ends, whatever its `COUNT`.
+/// A `SCAN` page ends once its keys reach this size, regardless of `COUNT`.
 pub(crate) const SCAN_BYTES_MAX: usize = 8 << 20;
 
-/// What a key takes in a list, beside its own bytes.
+/// The overhead per key in a list, in bytes.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 64;
 
-/// The error of a list that takes more than a reply may.
+/// Returns the error for a list that exceeds the reply size limit.
 pub(crate) fn too_many_keys(bytes_max: u64) -> Error {
     Error::TooLarge(format!("the keys take more than {bytes_max} bytes (a quarter of memory): use SCAN"))
 }
@@ -25,9 +25,9 @@ pub(crate) fn too_many_keys(bytes_max: u64) -> Error {
 pub(crate) struct Walk<'w> {
     snapshot: &'w Snapshot,
     mode: Mode,
-    /// What has expired is judged by this time, Unix milliseconds.
+    /// The time against which expiry is checked, in Unix milliseconds.
     now_ms: u64,
-    /// Keys that do not count.
+    /// Keys to exclude.
     hidden: &'w BTreeSet<Vec<u8>>,
     /// The latest expiry that hid a key.
     expired: Option<u64>,
@@ -56,7 +56,7 @@ impl<'w> Walk<'w> {
         self.expired
     }
 
-    /// Whether an entry is a key that counts.
+    /// Returns whether an entry is neither expired nor hidden.
     pub(crate) fn exists(&mut self, key: &[u8], found: &Found) -> bool {
         if let Some(expires_at) = gone_since(found.expires_at, self.now_ms) {
             self.expired = self.expired.max(Some(expires_at));
@@ -65,8 +65,8 @@ impl<'w> Walk<'w> {
         self.hidden.is_empty() || !self.hidden.contains(key)
     }
 
-    /// The tag of an entry's type. In an available namespace that of the entry is `from`, and all
-    /// values are strings.
+    /// Returns the type tag of an entry. In an available namespace the stored tag is `from`, and all values
+    /// are strings.
     pub(crate) fn tag(&self, found: &Found) -> u8 {
         if self.mode == Mode::Available { TAG_STRING } else { found.tag }
     }
@@ -78,7 +78,7 @@ impl<'w> Walk<'w> {
         Ok(count)
     }
 
-    /// The keys that match a pattern, if they take no more than so many bytes.
+    /// Returns the keys that match `pattern`. Fails if they exceed `bytes_max`.
     pub(crate) fn keys<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
@@ -90,7 +90,7 @@ impl<'w> Walk<'w> {
             if pattern_matches(pattern, key) {
                 bytes += (key.len() + KEY_OVERHEAD_BYTES) as u64;
                 if bytes <= bytes_max {
-                    // Not a part of the block that it was read from.
+                    // Copy the key so that it does not pin the block it was read from.
                     keys.push(Bytes::copy_from_slice(key));
                 }
             }
@@ -98,7 +98,7 @@ impl<'w> Walk<'w> {
         if bytes > bytes_max { Err(too_many_keys(bytes_max)) } else { Ok(keys) }
     }
 
-    /// Calls `each` with every key that begins so.
+    /// Calls `each` with every key that starts with `prefix`.
     fn all<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
@@ -117,7 +117,7 @@ impl<'w> Walk<'w> {
         Ok(())
     }
 
-    /// Any key.
+    /// Returns a random key.
     pub(crate) fn random(&mut self, trees: &[&Tree], seed: u64) -> Result<Option<Bytes>> {
         let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.snapshot);
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
@@ -132,8 +132,8 @@ impl<'w> Walk<'w> {
         Ok(None)
     }
 
-    /// Adds the keys of a tree behind one to a page. Answers the last key that it has looked at if
-    /// the page is full; `None`: the tree has ended first.
+    /// Adds the keys of a tree that follow `after` to a page. Returns the last key examined if the page is
+    /// full, or `None` if the tree ended first.
     pub(crate) fn page(
         &mut self,
         tree: &Tree,

@@ -1,15 +1,15 @@
-//! What `WATCH` remembers of a key, and `EXEC` compares.
+//! The key state that `WATCH` records and `EXEC` compares.
 //!
-//! A key that is there has a version that no other write ever gets. One that is absent may have
-//! been created and deleted again, so `WATCH` notes which op id the key's shard gives next, and
-//! `EXEC` asks whether an item from then on has touched the key: a tombstone shows it, an expired
-//! value, or a clear. Compaction drops tombstones in time; the tree knows up to which op id it did,
-//! and a key counts as touched by all that may be missing.
+//! An existing key has a version that no other write ever gets. An absent key may have been created and
+//! deleted again, so `WATCH` records the next op id of the key's shard, and `EXEC` checks whether any item
+//! from that id on has touched the key, as shown by a tombstone, an expired value or a clear. Compaction
+//! eventually drops tombstones. The tree knows up to which op id it has done so, and any item whose tombstone
+//! may be missing is assumed to have touched the key.
 
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 
-/// What a key was when it was watched.
+/// The state of a key when it was watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Watch {
     /// It had this version.
@@ -18,7 +18,7 @@ pub(crate) enum Watch {
     AbsentBefore(u64),
 }
 
-/// What a key is now.
+/// The current state of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
     /// It has this version.
@@ -28,10 +28,10 @@ pub(crate) enum Presence {
 }
 
 impl Watch {
-    /// Of a key that must be absent, whatever it was before.
+    /// Requires the key to be absent, regardless of its history.
     pub(crate) const ABSENT: Watch = Watch::AbsentBefore(u64::MAX);
 
-    /// A key's watch begins; `next`: the op id that its shard gives next.
+    /// Starts watching a key. `next` is the next op id of its shard.
     pub(crate) fn begin(now: Presence, next: u64) -> Watch {
         match now {
             Presence::Version(version) => Watch::Version(version),
@@ -39,7 +39,7 @@ impl Watch {
         }
     }
 
-    /// Whether nothing has happened to the key.
+    /// Returns whether the key is unchanged.
     pub(crate) fn holds(self, now: Presence) -> bool {
         match (self, now) {
             (Watch::Version(watched), Presence::Version(version)) => watched == version,
@@ -48,9 +48,9 @@ impl Watch {
         }
     }
 
-    /// The form between nodes: a version, or 0 for an absent key and then the op id. A node of a
-    /// release without op ids takes the first number for all there is, or finds that the second is
-    /// not the key's version: then it runs no transaction.
+    /// Returns the wire form: a version, or 0 followed by the op id for an absent key. A node of a release
+    /// without these op ids either uses only the first number, or finds that the second is not the key's
+    /// version and does not run the transaction.
     pub(crate) fn numbers(self) -> impl Iterator<Item = u64> {
         let (first, second) = match self {
             Watch::Version(version) => (version, None),
@@ -60,7 +60,7 @@ impl Watch {
         std::iter::once(first).chain(second)
     }
 
-    /// Reads the numbers of one key.
+    /// Decodes the wire form of one key.
     pub(crate) fn of_numbers(numbers: &[u64]) -> Watch {
         match numbers {
             [0, next, ..] => Watch::AbsentBefore(*next),
@@ -70,13 +70,12 @@ impl Watch {
     }
 }
 
-/// The watched keys of a transaction in the form for another node: a key comes once for each of its
-/// numbers.
+/// Encodes the watched keys of a transaction for another node. A key is repeated for each of its numbers.
 pub(crate) fn told(keys: &[(NamespaceId, Bytes, Watch)]) -> Vec<(Bytes, u64)> {
     keys.iter().flat_map(|(_, key, watch)| watch.numbers().map(|number| (key.clone(), number))).collect()
 }
 
-/// The keys of [`told`].
+/// Decodes the output of [`told`].
 pub(crate) fn heard(told: &[(Bytes, u64)]) -> Vec<(&[u8], Watch)> {
     let of_one_key = told.chunk_by(|(key, _), (next, _)| key == next);
     of_one_key

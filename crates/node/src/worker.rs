@@ -1,4 +1,4 @@
-//! The thread that does something every second, until it is told to end.
+//! A thread that runs a task every second until it is stopped.
 
 use kvorum_catalog::{Error, Result};
 use parking_lot::{Condvar, Mutex};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// The thread, once it was started. Dropped, it ends after its round.
+/// A handle to the thread, once started. On drop, the thread exits after its current round.
 #[derive(Default)]
 pub(crate) struct Worker {
     signal: Arc<Pause>,
@@ -23,7 +23,7 @@ pub(crate) struct Pause {
 }
 
 impl Worker {
-    /// Starts the thread. Each second it does `round`, until that answers `false`.
+    /// Starts the thread, which calls `round` every second until it returns `false`.
     pub(crate) fn start(
         &self,
         name: &str,
