@@ -1,4 +1,4 @@
-//! What a request that can't go on needs first.
+//! The reasons why a request can block, and the work that unblocks it.
 
 use super::rank_scan::RankScan;
 use super::speculation::LongScript;
@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keys that are fetched together at most, those that the blocked request itself needs not counted.
+/// The maximum number of keys fetched together. The keys of the blocked request are fetched even if they
+/// exceed it.
 const LOOKAHEAD_KEYS_MAX: usize = 64;
 
 /// What a blocked request needs.
@@ -26,44 +27,43 @@ pub(crate) enum Needs {
     Keys { keys: Vec<(NamespaceId, Vec<u8>)>, with_values: bool },
     /// Elements of expanded collections.
     Elements(Vec<WantedElements>),
-    /// What is to be remembered of a large sorted set.
+    /// A scan of a large sorted set to fill its boundary cache or rank index.
     Ranks(Box<RankScan>),
     /// Members of a large set for pops to choose among.
     Window(Box<WindowScan>),
-    /// The latches of its keys: it reads elements.
+    /// The latches of the request's keys, because it reads elements.
     Latches,
-    /// A store that may have elements: it writes the first.
+    /// The data directory format that supports elements, because the request writes the first one.
     Format,
     /// The record of its idempotency key, by the record's key in the tree of this shard.
     Record(ShardId, Vec<u8>),
-    /// All keys, for the command at this place.
+    /// A scan of all keys, for the command at this index.
     Keyspace(usize, Box<Reading>),
     /// Capacity in the write buffers.
     Capacity(Capacity),
-    /// The latches of all shards of its namespace: a script has asked for a key of a shard that it
-    /// has not named.
+    /// The latches of all shards of the namespace, because a script accessed a key in a shard that it did not
+    /// declare.
     AllShards,
-    /// A script takes long.
+    /// Speculative execution of a long-running script.
     Script(Arc<LongScript>),
-    /// Nothing but another turn: what came before is stored first, and its replies are sent.
+    /// Only a new round: the preceding writes are stored and their replies sent first.
     Turn,
-    /// As `Turn`, and one answer to another node takes no more replies.
+    /// Like `Turn`, and the current response to another node is full.
     NextAnswer,
 }
 
-/// The write buffers are full: the requests from a place on were not executed after all.
+/// The write buffers are full, so the requests from index `from` on did not take effect.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     pub(crate) from: usize,
     pub(crate) retry_after: Duration,
 }
 
-/// The tree that a key is to be read from, unless that is the shard's, and the interest in its
-/// writes meanwhile.
+/// The tree to read a key from, if not the shard's, and the registration for concurrent writes to the key.
 pub(crate) type Source = (Option<Tree>, Option<Interest>);
 
 impl Needs {
-    /// The work that has to be done first. `rest`: the requests from the blocked one on.
+    /// Returns the work that must be done first. `rest` is the blocked request and those after it.
     pub(crate) fn into_work(
         self,
         rest: &[Request<'_>],
@@ -110,8 +110,8 @@ impl Needs {
     }
 }
 
-/// The keys that the blocked request needs, and some of the requests like it that follow, which it
-/// does not need.
+/// Returns the keys of the blocked request, mapped to `true`, and read-ahead keys of later requests for the
+/// same command, mapped to `false`.
 fn with_those_alike<'k>(
     keys: &'k [(NamespaceId, Vec<u8>)],
     rest: &[Request<'k>],

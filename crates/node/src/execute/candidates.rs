@@ -1,5 +1,6 @@
-//! Random members for pops that follow each other closely. One scan of a random window finds some for all of them. Nothing keeps these up to date:
-//! each is looked up when its turn comes, and any member that is still there is a right answer.
+//! Random members for pops in quick succession. One scan of a random window yields candidates for all of
+//! them. Candidates are not kept up to date: each is looked up when it is used, and any member that still
+//! exists is a correct result.
 
 use super::cache_miss::Needs;
 use super::elements::Seen;
@@ -11,7 +12,8 @@ use kvorum_engine::{Cached, FoundKind, Tree};
 use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
 use std::ops::ControlFlow;
 
-/// Windows that a pop reads, and that it waits for, before it looks for a member by itself. Each is twice as wide as the one before.
+/// The maximum number of windows that a pop reads, and that it waits for, before it searches for a member
+/// itself. Each window is twice as wide as the previous one.
 const WINDOWS_MAX: usize = 6;
 
 impl<S: Site> BufferView<'_, '_, S> {
@@ -54,7 +56,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.lacks(Needs::Window(Box::new(scan)))
     }
 
-    /// Whether it is known without the disk that a set has a member.
+    /// Returns whether the member is known to exist without a disk read.
     fn is_member(&self, tree: &Tree, owner: &[u8], key: &[u8]) -> bool {
         let changes = self.overlay.elements(self.namespace);
         match changes.and_then(|all| all.get(self.shard(owner), key)) {
@@ -65,7 +67,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// The members of a window as far as they are in memory, in random order. None if one has a long name, which is in its value.
+    /// Returns the members of a window that are in memory, in random order. Returns none if a member has a
+    /// long name, which is stored in its value.
     fn read_candidates(
         &self,
         tree: &Tree,

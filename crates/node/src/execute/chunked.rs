@@ -12,13 +12,14 @@ use kvorum_engine::{Durability, Sequence};
 use kvorum_model::{Args, ErrorReply, Reply};
 use std::sync::Arc;
 
-/// Keys of a piece: some milliseconds.
+/// The maximum number of keys per chunk, which takes a few milliseconds.
 const PIECE_KEYS: usize = 2_048;
 
-/// Bytes of a piece, unless one key has more, or half a batch is less.
+/// The maximum size of a chunk, unless a single key is larger. Also capped at half the batch limit.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// Whether a request is executed piece by piece. One with an id is not: it is remembered with all that it wrote.
+/// Returns whether a request is executed in chunks. A request with an idempotency key is not, because its
+/// record must be stored with all of its writes.
 pub(super) fn is_cut(local: &Arc<LocalStore>, session: &Session, request: &Request<'_>) -> bool {
     let words = request.args.len();
     let bytes = request.args.words().iter().map(|word| word.len() as u64).sum::<u64>();
@@ -35,7 +36,7 @@ pub(super) fn is_cut(local: &Arc<LocalStore>, session: &Session, request: &Reque
         && Merged::of(request.spec).is_some()
 }
 
-/// Behind which word the piece ends that begins with one.
+/// Returns the exclusive end index of the chunk that starts at word `from`.
 fn piece_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize {
     let (mut end, mut bytes) = (from, 0);
     for key in words.get(from..).unwrap_or_default().chunks(step).take(PIECE_KEYS) {
@@ -48,8 +49,8 @@ fn piece_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize
     end
 }
 
-/// Executes the next piece of a request. When it was the last the request is executed, and has its reply; until then the caller is blocked on nothing
-/// but letting others have their turn.
+/// Executes the next chunk of a request. After the last chunk the request counts as executed and its reply is
+/// appended. Until then the caller is blocked only to yield to other connections.
 pub(super) fn execute_piece(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -119,7 +120,7 @@ mod tests {
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_model::resolve;
 
-    /// Executes a command to its end; answers its reply, and how often others had a turn.
+    /// Runs a command to completion and returns its reply and the number of times it yielded.
     fn run(node: &Node, words: &[&[u8]]) -> (Reply, usize) {
         let args = Args::new(words);
         let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
@@ -128,7 +129,7 @@ mod tests {
             if let Some(prefetch) = node.execute(&mut session, &[request], &mut replies).blocked {
                 turns += 1;
                 session.resume(prefetch.run());
-                // No shard is held meanwhile: this would wait for ever.
+                // This would deadlock if a latch were still held.
                 drop(Latches::take(&node.inner.namespaces, &all()));
             }
         }
@@ -141,7 +142,7 @@ mod tests {
         all
     }
 
-    // One command of very many keys held all shards until its end.
+    // Regression test: a command with very many keys held all shard latches until it finished.
     #[test]
     fn others_have_their_turn_between_the_pieces_of_a_long_command() {
         let dir = tempfile::TempDir::new().unwrap();
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(call(&of("MSETNX", 2, &keys)), (Reply::Integer(1), 0), "all or nothing");
     }
 
-    // An eighth of memory was the limit, however small each value was.
+    // Regression test: a command was limited to an eighth of memory, however small its values were.
     #[test]
     fn a_command_may_write_more_than_one_batch_takes() {
         let dir = tempfile::TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! What script commands run: scripts by their text or digest, functions by their name.
+//! The code that script commands run: scripts, found by text or digest, and functions, found by name.
 
 use super::guard::Guards;
 use crate::functions::Functions;
@@ -10,16 +10,16 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 thread_local! {
-    /// Lua belongs to one thread.
+    /// A Lua state belongs to one thread.
     pub(super) static INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::new(Limits::default()));
 }
 
 /// The scripts and functions that a node knows.
 pub(crate) struct KnownCode {
-    /// Those that its clients have sent.
+    /// The scripts that clients have sent.
     pub(crate) scripts: Mutex<Scripts>,
     pub(crate) functions: Functions,
-    /// What they may do.
+    /// The access rules of scripts.
     pub(crate) guards: Guards,
 }
 
@@ -31,13 +31,13 @@ pub(super) enum Code {
 }
 
 impl KnownCode {
-    /// Without scripts, of which it remembers so many bytes.
+    /// Creates an empty script cache of at most `script_bytes_max` bytes.
     pub(crate) fn new(script_bytes_max: usize, functions: Functions) -> KnownCode {
         let scripts = Mutex::new(Scripts::new(script_bytes_max));
         KnownCode { scripts, functions, guards: Guards::default() }
     }
 
-    /// What is called by this name. A script that is given as text is known from now on, if it compiles.
+    /// Finds a script or function. A script that is given as text is cached if it compiles.
     pub(super) fn find(&self, name: ScriptName<'_>) -> Result<Code, ErrorReply> {
         if let ScriptName::Function(name) = name {
             let found = self.functions.find(name);
@@ -48,7 +48,7 @@ impl KnownCode {
     }
 }
 
-/// The script of this name. One that is given as text is known from now on, if it compiles.
+/// Finds a script. A script that is given as text is cached if it compiles.
 pub(crate) fn find_script(scripts: &Mutex<Scripts>, name: ScriptName<'_>) -> Result<Arc<Script>, ErrorReply> {
     if let Some(script) = digest_of(name).and_then(|digest| scripts.lock().get(&digest)) {
         return Ok(script);
@@ -75,7 +75,7 @@ impl Code {
         }
     }
 
-    /// What it is called by, and whether that is the name of a function.
+    /// Returns the script's digest or the function's name, and whether it is a function.
     pub(super) fn name(&self) -> (String, bool) {
         match self {
             Code::Script(script) => (script.digest().to_string(), false),
@@ -84,7 +84,7 @@ impl Code {
     }
 }
 
-/// The digest that names a script, if one does.
+/// Returns the digest of the script that `name` refers to, or `None` for a function or an invalid digest.
 pub(super) fn digest_of(name: ScriptName<'_>) -> Option<Digest> {
     match name {
         ScriptName::Text(text) => Some(Digest::of(text)),

@@ -1,4 +1,4 @@
-//! A node in tests that count what its commands look at.
+//! A test node that counts the entries examined by its commands.
 
 use super::elements::LOOKED_AT;
 use crate::node::{Node, NodeParts};
@@ -27,7 +27,7 @@ impl Side {
         Side::on(SimFs::new(1), bytes)
     }
 
-    /// One whose system keeps nothing of the files in its cache.
+    /// Creates a node whose files are never in the page cache.
     pub(super) fn cold(memory_bytes: u64) -> Side {
         let fs = SimFs::new(1);
         fs.set_cold_reads(1);
@@ -46,7 +46,7 @@ impl Side {
         self.run_together(&[line]).remove(0)
     }
 
-    /// The replies to commands that come in one buffer.
+    /// Runs commands as one input buffer and returns their replies.
     pub(super) fn run_together(&mut self, lines: &[&str]) -> Vec<Reply> {
         let words: Vec<Vec<_>> =
             lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
@@ -64,7 +64,7 @@ impl Side {
         replies
     }
 
-    /// Begins with a command of another client: its reply, or what it waits for.
+    /// Starts a command of another client and returns its reply, or the prefetch that it waits for.
     pub(super) fn begin(&self, session: &mut Session, words: &[&[u8]]) -> Result<Reply, Prefetch> {
         let (args, mut replies) = (Args::new(words), Vec::new());
         let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
@@ -74,7 +74,7 @@ impl Side {
             .map_or_else(|| Ok(replies.remove(0)), Err)
     }
 
-    /// The reply to a command, and the entries of elements that were looked at for it.
+    /// Runs a command and returns its reply and the number of element entries examined.
     pub(super) fn counted(&mut self, line: &str) -> (Reply, u64) {
         let before = LOOKED_AT.get();
         let reply = self.run(line);

@@ -1,7 +1,9 @@
-//! Reads of one string each at the head of a buffer, answered from the trees: without a plan, latches, an overlay and an evaluation.
+//! The fast path for single-string reads at the start of an input buffer. They are served straight from the
+//! trees, without a plan, latches, an overlay or an evaluation.
 //!
-//! Nothing in the buffer was changed before them, and a read of one key needs no latch. The usual way takes over at the first request that
-//! needs more: another command, a value of another type, one that has expired, one that must be read from the disk, an error.
+//! No earlier command in the buffer has changed anything, and a single-key read needs no latch. The general
+//! path takes over at the first request that needs more: another command, a value of another type, an expired
+//! value, a disk read, or an error.
 
 use super::early_loads;
 use super::strings::Strings;
@@ -14,8 +16,8 @@ use kvorum_engine::{Cached, Durability, FoundKind, Sequence};
 use kvorum_model::{TAG_STRING, gone_since};
 use smallvec::SmallVec;
 
-/// Answers as many of the first requests as can be answered so. With their number come the sequence that the replies rest on, and the
-/// durability that they are to have.
+/// Serves as many leading requests as possible. Returns their number, the sequence that the replies depend
+/// on, and the durability that it must reach.
 pub(super) fn answer(
     local: &LocalStore,
     session: &Session,
@@ -31,7 +33,7 @@ pub(super) fn answer(
     let kept =
         kept.filter(|kept| namespace.mode() == Mode::Strong && !kept.is_dropped() && hold.covers(kept));
     let Some(kept) = kept else { return none };
-    // What was fetched belongs to the first request, and a miss may have to be told.
+    // Prefetched data belongs to the first request, and a key miss may need a notification.
     if !session.fetched.is_empty() || local.pubsub.notices(namespace, false).is_some() {
         return none;
     }
@@ -74,7 +76,7 @@ pub(super) fn answer(
     (lengths.len(), rests_on, durability)
 }
 
-/// Counts the keys of what was executed. `lengths`: of each the bytes of its reply's value.
+/// Records the key accesses of executed requests. `lengths` holds the size of each reply's value.
 pub(super) fn note(local: &LocalStore, now_ms: u64, requests: &[Request<'_>], lengths: &[u64]) {
     if !local.accesses.passes(now_ms, lengths.len() as u64) {
         for (request, length) in requests.iter().zip(lengths) {

@@ -1,8 +1,10 @@
-//! Strings that are written whole, at the head of a buffer: all of them in one batch, without a plan, an overlay and an evaluation.
+//! The fast path for blind string writes at the start of an input buffer. They go into one batch without a
+//! plan, an overlay or an evaluation.
 //!
-//! The commands' entries in the table say what they write, whatever their keys had. All else is as in the usual way: the latches of the shards,
-//! op ids, limits, and that readers of the disk learn of the write. Where a write needs more (its result depends on what was there, clients are told
-//! of it, the request has an id, the namespace a largest size, the store wants to refuse it) the usual way takes over.
+//! The command table says what these commands write, regardless of the keys' previous values. Latches, op
+//! ids, limits and the invalidation of concurrent disk reads work as in the general path. That path takes
+//! over if a write depends on the previous value, triggers notifications or has an idempotency key, if the
+//! namespace has a size limit, or if the store refuses the batch.
 
 use super::direct_reads::note;
 use crate::local_store::LocalStore;
@@ -18,17 +20,19 @@ use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
 use smallvec::SmallVec;
 
-/// Writes under the same latches: more are done in several rounds, so that others get their turn.
+/// The maximum number of writes under one acquisition of the latches. More take several rounds, so that other
+/// connections can proceed.
 const WRITES_MAX: usize = 512;
 
-/// Fewer writes than this go together with the other commands behind them: a batch costs as much as the evaluation of some commands.
+/// Fewer writes than this are executed together with the commands after them, because a batch costs as much
+/// as evaluating several commands.
 const WRITES_MIN: usize = 4;
 
-/// What the replies to writes have of values.
+/// The value sizes of write replies, which are all zero.
 static NO_VALUES: [u64; WRITES_MAX] = [0; WRITES_MAX];
 
-/// Writes as many of the first requests as can be written so. With their number come the sequence that the replies rest on, and the durability
-/// that they are to have.
+/// Executes as many leading writes as possible. Returns their number, the sequence that the replies depend
+/// on, and the durability that it must reach.
 pub(super) fn write(
     local: &LocalStore,
     session: &Session,
@@ -53,10 +57,11 @@ pub(super) fn write(
     let mut shards = ShardSet::default();
     slots.iter().for_each(|slot| shards.insert(ShardId::of_slot(namespace, *slot)));
     let mut latches = Latches::take(&local.namespaces, &shards);
-    // After the latches: not below the time of any write that is seen.
+    // Read after taking the latches, so that it is not earlier than any visible write.
     let now_ms = local.time.now();
     let is_told = local.pubsub.notices(namespace, true).is_some();
-    // Once a second a batch notes the time as well, and in years a shard needs another epoch.
+    // The general path records the time once a second, and starts a new epoch when serials run out after
+    // years.
     if is_told || local.time.is_stale(now_ms) || latches.writers().any(|writer| writer.is_exhausted()) {
         return none;
     }
@@ -64,7 +69,7 @@ pub(super) fn write(
     let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
     let taken = if count == 0 { None } else { local.store.write(&*batch, durability).ok() };
     let Some(taken) = taken else {
-        // The usual way finds out why, and whether it helps to wait.
+        // The general path determines the cause, and whether waiting helps.
         latches.writers().for_each(|writer| writer.refused());
         return none;
     };
@@ -76,12 +81,13 @@ pub(super) fn write(
     (count, sequence, durability)
 }
 
-/// What a request writes at this time, if its entry in the table says so.
+/// Returns the blind write that a request makes at `now_ms`, if the command table defines one.
 fn plain<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
     request.spec.writes_string.and_then(|write| write(request.args, now_ms))
 }
 
-/// The namespace, if this node keeps it alone and nothing was fetched for the next request; with what a write to it must survive.
+/// Returns the namespace and its durability class, if it is served in standalone mode and nothing was
+/// prefetched for the next request.
 pub(super) fn alone<'l>(
     local: &'l LocalStore,
     session: &Session,
@@ -95,7 +101,8 @@ pub(super) fn alone<'l>(
     Some((kept, kept.durability(session.consistency.durability, local.durability())))
 }
 
-/// Adds the writes to the batch, up to the first that needs the usual way or has no place in it. Each has the hash slot of its key.
+/// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their
+/// number. Each write comes with the hash slot of its key.
 fn fill<'s, 'r: 's>(
     batch: &mut Batch,
     local: &LocalStore,
@@ -104,7 +111,7 @@ fn fill<'s, 'r: 's>(
     now_ms: u64,
 ) -> usize {
     let mut count = 0;
-    // By the low bits of their slots.
+    // A bitmap of the written slots, indexed by their low bits.
     let mut written_slots = [0_u64; 16];
     for (request, slot) in writes {
         let Some(StringWrite { value, expires_at }) = plain(request, now_ms) else { break };
@@ -117,7 +124,8 @@ fn fill<'s, 'r: 's>(
         if let Some(word) = written_slots.get_mut(usize::from(slot / 64 % 16)) {
             let bit = 1 << (slot % 64);
             if *word & bit != 0 {
-                // It may be the same key again, which one item can't have twice. For another key a new item does no harm.
+                // This may be the same key again, which one item cannot hold twice. For another key a new
+                // item is harmless.
                 writer.close();
             }
             *word |= bit;

@@ -1,5 +1,5 @@
-//! The keys of a buffer, all brought into the processor's caches before the first of them is looked up: a lookup waits for memory several times
-//! otherwise, one lookup after the other.
+//! Prefetches the keys of an input buffer into the CPU caches before the first lookup. Otherwise each lookup
+//! would stall on memory several times in sequence.
 
 use super::plan::Plan;
 use crate::local_store::LocalStore;
@@ -8,9 +8,9 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_engine::{Store, key_hash};
 use smallvec::SmallVec;
 
-/// Fewer keys gain nothing by it.
+/// Prefetching does not pay off for fewer keys.
 const KEYS_MIN: usize = 4;
-/// More would displace each other before they are looked up.
+/// More keys would evict each other before they are looked up.
 const KEYS_MAX: usize = 256;
 
 pub(crate) fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl Fn() -> K) {
@@ -21,7 +21,7 @@ pub(crate) fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl F
     }
 }
 
-/// The same for requests that read their keys and write them. Of neighbours with the same key the first is enough.
+/// Prefetches the keys of read-modify-write requests. Consecutive duplicates are skipped.
 pub(super) fn load_to_write(local: &LocalStore, requests: &[Request<'_>], plan: &Plan) {
     let mut keys = SmallVec::<[_; 64]>::new();
     for (request, first_shard) in requests.iter().zip(&plan.shards) {

@@ -1,7 +1,8 @@
-//! Elements of expanded collections: what a command sees of them.
+//! How commands read the elements of expanded collections.
 //!
-//! A command that changes an element also writes the metadata entry of its collection. So a reply that rests on that entry rests on the elements, too, and
-//! elements that were read from the disk are the newest as long as that entry was not written.
+//! A command that changes an element also writes the metadata entry of its collection. A reply that depends
+//! on that entry therefore covers the elements too, and elements read from disk remain current until that
+//! entry is written.
 
 use super::cache_miss::Needs;
 use super::site::Site;
@@ -18,17 +19,19 @@ use kvorum_model::{
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// What a range looks at most on a network thread; longer ones are read where waiting does no harm.
+/// The maximum number of entries that a range read examines on a network thread. Longer ranges are read on a
+/// thread that may block.
 const LOOKED_AT_MAX: u64 = 4_096;
 const LOOKED_AT_BYTES_MAX: u64 = 1 << 20;
 
-/// A command whose read was of no use, as others wrote to the collection meanwhile, looks at so many times as much under the latch, where no client can. Else
-/// it might never end.
+/// Each time a command's read is invalidated by concurrent writes, its limits under the latch grow by this
+/// factor. Otherwise it might never finish.
 const MORE_AFTER_LOSS: u64 = 16;
-/// After so many losses it also sorts what the others have written, however much that is.
+/// After this many invalidated reads, a command also sorts the concurrent writes, however many there are.
 const LOSSES_TO_SORT: u32 = 2;
 
-/// Between two elements deleted entries are counted in steps of so many. It is worth remembering where these are.
+/// Tombstones between two elements are counted in steps of this size. A run that long is worth caching as an
+/// empty range.
 const STEP: ScanLimit = ScanLimit { entries: 16, bytes: u64::MAX };
 const NOTHING: ScanLimit = ScanLimit { entries: 0, bytes: 0 };
 
@@ -38,31 +41,32 @@ thread_local! {
     pub(super) static LOOKED_AT: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// What a visit of a range has seen.
+/// The result of visiting a range.
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) elements: usize,
-    /// Deleted elements that were crossed, about.
+    /// The approximate number of tombstones skipped.
     pub(super) crossed: u64,
-    /// Where many deleted elements lie, and no others.
+    /// The ranges that contain many tombstones and no elements.
     pub(super) voids: SmallVec<[Void; 1]>,
     /// Whether there were enough elements.
     pub(super) is_enough: bool,
-    /// Why it has ended before the range did.
+    /// Why the visit stopped before the end of the range.
     pub(super) cut: Option<Cut>,
 }
 
-/// Why the rest of a range can't be visited here.
+/// Why the rest of a range cannot be visited on this thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cut {
-    /// It takes long.
+    /// The scan limit was reached.
     Limit,
-    /// It is not in memory.
+    /// The data is not in memory.
     Cold,
 }
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Elements are read under the latch of their shard: else they could be of another moment than their metadata entry.
+    /// Requires the latch of the collection's shard. Without it, elements could be inconsistent with their
+    /// metadata entry.
     pub(super) fn check_latched(&self, owner: &[u8]) -> Result<(), Stop> {
         match self.site.fetching(self.namespace, owner) {
             Some(_) => Ok(()),
@@ -70,14 +74,15 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// What was fetched of these elements, if their collection was not written since.
+    /// Returns the prefetched elements, unless their collection has been written since.
     fn fetched_elements(&self, wanted: &WantedElements) -> Option<&FetchedElements> {
         let found = self.fetched.elements(wanted)?;
         let fetching = self.site.fetching(self.namespace, &wanted.owner)?;
         found.mark.is_some_and(|mark| fetching.is_newest(&wanted.owner, mark)).then_some(found)
     }
 
-    /// How many reads of elements were of no use for this request, the last one of this collection included.
+    /// Returns how many element reads were invalidated for this request, including the latest one of this
+    /// collection.
     fn lost_reads(&self, owner: &[u8]) -> u32 {
         let is_lost = self.fetched.mark_of_elements(self.namespace, owner).is_some_and(|mark| {
             self.site.fetching(self.namespace, owner).is_some_and(|fetching| !fetching.is_newest(owner, mark))
@@ -148,7 +153,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if self.fetched.has_elements()
             && let Some(found) = self.fetched_elements(&WantedElements::range(self.namespace, range))
         {
-            // `each` says when it has enough.
+            // `each` stops the iteration when it has enough.
             let visited = found.entries.iter().try_for_each(|(key, value)| each(rest_of(key), value));
             seen.elements = found.entries.len();
             seen.is_enough = visited.is_break() || seen.elements >= range.elements_max();
@@ -189,7 +194,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(passing.seen)
     }
 
-    /// Gives the new incarnations of a command their ids.
+    /// Assigns ids to the new incarnations that a command has requested.
     pub(super) fn settle_incarnations(&self, effects: &mut Effects<'_>) -> Result<(), Stop> {
         if effects.requested_incarnations() > 0 && !self.tools.takes_elements {
             return Err(self.lacks(Needs::Format));
@@ -207,23 +212,23 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 }
 
-/// Whether it is remembered where such a range has no elements.
+/// Returns whether empty ranges are cached for this kind of range.
 fn has_voids(range: &ElementRange<'_>) -> bool {
     range.is_by_score() || range.is_pending()
 }
 
-/// Elements of a range on their way from a tree to a visitor.
+/// The state of a scan that passes the elements of a range from a tree to a visitor.
 struct Passing<'p, 'k> {
     range: &'p ElementRange<'k>,
     each: Visit<'p>,
     seen: Seen,
-    /// How many times the usual limits it may take.
+    /// The multiplier for the scan limits.
     times: u64,
     looked_at: u64,
     bytes: u64,
-    /// Deleted elements since the last one that was there.
+    /// The number of tombstones since the last live element.
     crossed: u64,
-    /// The key of that one, in a range with voids: of others it does not matter where there are none.
+    /// The key of the last live element. Tracked only if empty ranges are cached for the range.
     last: Option<Vec<u8>>,
 }
 
@@ -251,7 +256,7 @@ impl Passing<'_, '_> {
         }
     }
 
-    /// Notes where there was nothing but deleted elements, up to `next` or the end of the range.
+    /// Records the run of tombstones that ends at `next`, or at the end of the range, as an empty range.
     fn end_void(&mut self, next: Option<&[u8]>) {
         if self.crossed == 0 || !has_voids(self.range) {
             return;

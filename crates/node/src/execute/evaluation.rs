@@ -1,5 +1,5 @@
-//! The evaluation of requests, one by one or as one. It is the same wherever they are executed: a
-//! [`Site`] says what they read, and [`CommitSite`] stores what they have changed.
+//! Evaluates requests, individually or as a transaction. The logic is the same on every execution path: a
+//! [`Site`] provides what they read, and a [`CommitSite`] stores their changes.
 
 use super::cache_miss::Needs;
 use super::idempotency::IdempotencyRecord;
@@ -15,37 +15,37 @@ use kvorum_model::{DataFn, Effects, ErrorReply, Reply, Run, Stop};
 /// A site that also stores changes: a standalone node writes a batch, the leader of a shard
 /// proposes items.
 pub(crate) trait CommitSite<'r>: Site + Sized {
-    /// A request begins. Answers the time by which its keys expire.
+    /// Starts a request and returns the time against which its keys' expiry is checked.
     fn begin(&mut self, request: &Request<'r>, at: usize) -> u64;
 
-    /// Takes the effects of a request that is executed for itself. Where an error takes the place
-    /// of its reply, they are cleared.
+    /// Takes the effects of a request outside a transaction. If an error replaces its reply, the effects are
+    /// cleared.
     fn finish(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         ended: &Ended<'_, 'r>,
         reply: Reply,
     ) -> Result<Reply, Needs>;
 
-    /// Deletes all keys of a namespace, for a request that is executed for itself.
+    /// Deletes all keys of a namespace, for a request outside a transaction.
     fn clear(evaluation: &mut Evaluation<'_, 'r, Self>, namespace: NamespaceId) -> Result<(), Stop>;
 
     /// Stores the record of the last request with its effects.
     fn remember(&mut self, shard: ShardId, record: IdempotencyRecord);
 
-    /// Stores what a transaction has changed, which is in the overlay: all of it, with its record,
-    /// or nothing.
+    /// Atomically stores a transaction's changes, which are in the overlay, together with its idempotency
+    /// record.
     fn store(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         record: Option<(ShardId, IdempotencyRecord)>,
     ) -> Result<(), Error>;
 }
 
-/// A request that was evaluated for itself.
+/// A request that was evaluated outside a transaction.
 pub(crate) struct Ended<'e, 'r> {
     pub(super) request: &'e Request<'r>,
-    /// Its place.
+    /// The request's index.
     pub(super) at: usize,
-    /// Nothing after it looks at what it has changed.
+    /// Whether no later request reads its changes.
     pub(super) last: bool,
     pub(super) has_idempotency_key: bool,
 }
@@ -53,16 +53,16 @@ pub(crate) struct Ended<'e, 'r> {
 /// Requests under evaluation.
 pub(crate) struct Evaluation<'f, 'r, S> {
     pub(crate) view: BufferView<'f, 'r, S>,
-    /// Of the last request.
+    /// The effects of the last request.
     pub(super) effects: Effects<'r>,
-    /// The place of the request that has one (0 in a transaction), and the key of its record in the
-    /// tree.
+    /// The index of the request that has an idempotency key (0 in a transaction), and the tree key of its
+    /// record.
     pub(super) idempotency_key: Option<(usize, &'f [u8])>,
 }
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// Evaluates a request, the one at this place: answers its reply, or what it needs first.
-    /// `last`: nothing after it looks at what it changes.
+    /// Evaluates the request at index `at` and returns its reply, or what it needs first. `last` means that
+    /// no later request reads its changes.
     pub(crate) fn step(&mut self, request: &Request<'r>, at: usize, last: bool) -> Result<Reply, Needs> {
         let view = &mut self.view;
         (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
@@ -99,7 +99,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(reply)
     }
 
-    /// A command on keys. The caller stores its effects.
+    /// Evaluates a data command. The caller stores its effects.
     fn data(&mut self, run: DataFn, request: &Request<'r>, has_idempotency_key: bool) -> Result<Reply, Stop> {
         if has_idempotency_key && let Some(reply) = self.remembered(std::slice::from_ref(request))? {
             self.effects.clear();

@@ -1,4 +1,4 @@
-//! The first members of a large sorted set, from what is remembered of it instead of a scan.
+//! Serves the first members of a large sorted set from its boundary cache instead of a scan.
 
 use super::site::Site;
 use super::view::BufferView;
@@ -8,13 +8,14 @@ use kvorum_engine::Tree;
 use kvorum_model::{ElementRange, Stop, Visit, rest_of};
 use std::ops::ControlFlow;
 
-/// So many members are read at once, or as many as are asked for.
+/// The minimum number of members read at once.
 const READ_MEMBERS_MIN: usize = 24;
-/// For more than this a scan costs little beside the members themselves.
+/// For more members than this, the overhead of a scan is negligible.
 const ASKED_MEMBERS_MAX: usize = 128;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Visits a range as its tree has it, if that is at the front of a sorted set that is popped, or all members are known. Answers whether it did.
+    /// Visits a range of the stored members from the cache, if it is at the front of a sorted set that is
+    /// being popped or all members are cached. Returns whether it did.
     pub(super) fn visit_front(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<bool, Stop> {
         let ranks = self.tools.ranks;
         if !range.is_by_score() || ranks.is_empty() {
@@ -30,7 +31,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(visit() || may_extend && self.extend_front((tree, set), range)? && visit())
     }
 
-    /// Reads some members more, as far as they are in memory, if the range begins among those that are known. A pop begins with it.
+    /// Extends the cached front with members that are in memory, if the range starts within it. Only a write,
+    /// such as a pop, starts a new front.
     fn extend_front(&self, (tree, set): (&Tree, SetNow<'_>), range: &ElementRange<'_>) -> Result<bool, Stop> {
         let (ranks, whole) = (self.tools.ranks, range.whole());
         let ((low, _), (first, last)) = (range.bounds(), whole.bounds());

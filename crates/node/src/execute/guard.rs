@@ -1,4 +1,5 @@
-//! The rights of scripts. A script runs where its keys are, with the rules of its caller; the server knows what these mean.
+//! Access control for scripts. A script runs on the node that has its keys, under the rules of its caller.
+//! The server interprets the rules.
 
 use crate::namespaces::Table;
 use crate::session::Request;
@@ -9,12 +10,12 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-/// Compiled rules that are kept for further scripts.
+/// The maximum number of compiled rule sets that are cached.
 const GUARDS_MAX: usize = 64;
 
-/// What the commands of a script may do.
+/// The permissions of a script's commands.
 pub trait ScriptGuard: Send + Sync {
-    /// Refuses a command that the caller may not run, and notes that.
+    /// Refuses a command that the caller may not run, and records the denial.
     fn check(&self, command: &'static CommandSpec, words: Args<'_>) -> Result<(), ErrorReply>;
 
     /// Whether the caller may run a command.
@@ -27,7 +28,7 @@ pub trait ScriptGuard: Send + Sync {
 /// Compiles rules for a namespace, which is given by its name.
 type Compile = dyn Fn(&[u8], &str) -> Result<Arc<dyn ScriptGuard>, ErrorReply> + Send + Sync;
 
-/// Guards by their rules and the id of the namespace, the newest last.
+/// Cached guards by rules and namespace id, newest last.
 type Made = VecDeque<(Bytes, u16, Arc<dyn ScriptGuard>)>;
 
 /// The guards of a node's scripts.
@@ -47,7 +48,7 @@ impl Guards {
         let _ = self.compile.set((Box::new(compile), table));
     }
 
-    /// The guard of a script with these rules; `None`: it may do all.
+    /// Returns the guard for these rules, or `None` if the script is unrestricted.
     pub(super) fn of(
         &self,
         rules: Option<&[u8]>,
@@ -71,11 +72,11 @@ impl Guards {
     }
 }
 
-/// Requests of a user who has not all rights: those that run scripts, with the rules of the user.
+/// The script requests of a restricted user, rewritten to carry the user's rules.
 pub(crate) struct Bound<'r>(Vec<(usize, &'static CommandSpec, Vec<&'r [u8]>)>);
 
 impl<'r> Bound<'r> {
-    /// `None`: all requests can stay as they are.
+    /// Returns `None` if no request needs rewriting.
     pub(crate) fn of(rules: Option<&'r Bytes>, requests: &[Request<'r>]) -> Option<Bound<'r>> {
         let rules = rules?;
         let bound = |(at, request): (usize, &Request<'r>)| {
@@ -85,7 +86,7 @@ impl<'r> Bound<'r> {
         (!bound.is_empty()).then_some(Bound(bound))
     }
 
-    /// All requests, those with rules among them.
+    /// Returns `requests` with the rewritten ones substituted.
     pub(crate) fn requests<'b>(&'b self, requests: &[Request<'b>]) -> Vec<Request<'b>> {
         let mut all = requests.to_vec();
         for (at, spec, words) in &self.0 {

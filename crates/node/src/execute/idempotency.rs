@@ -1,6 +1,6 @@
-//! Requests with an idempotency key. The record `{fingerprint of the commands, reply}` is stored
-//! together with what they have changed, and is the reply when they come again under the same key.
-//! A shard remembers a request for [`IDEMPOTENCY_MS`]; a retry must come before.
+//! Requests with an idempotency key. The record `{fingerprint of the commands, reply}` is stored atomically
+//! with their changes and supplies the reply to a retry with the same key. A shard keeps the record for
+//! [`IDEMPOTENCY_MS`], so a retry must arrive within that time.
 
 use super::cache_miss::Needs;
 use super::evaluation::{CommitSite, Evaluation};
@@ -19,13 +19,14 @@ use xxhash_rust::xxh3::Xxh3;
 /// How long a shard remembers a request, in milliseconds of its time.
 pub(crate) const IDEMPOTENCY_MS: u64 = 600_000;
 
-/// The same for a key that the server has chosen: it repeats a request for a few seconds only, and names every pop.
+/// The retention for keys that the server generates. It is shorter because the server retries for only a few
+/// seconds and generates a key for every pop.
 const OWN_MS: u64 = 60_000;
 
-/// How idempotency keys begin that the server has chosen.
+/// The prefix of the idempotency keys that the server generates.
 pub const OWN_KEYS: &[u8] = b"kvorum:";
 
-/// What a shard remembers of a request.
+/// The idempotency record of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct IdempotencyRecord {
     /// Its key in the tree.
@@ -42,14 +43,14 @@ pub(crate) fn idempotency_record_key(id: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Where the request is in a buffer that has its idempotency key: the first that writes.
+/// Returns the index of the request that the idempotency key applies to: the first write.
 pub(super) fn index(requests: &[Request<'_>]) -> Option<usize> {
     requests.iter().position(|request| request.spec.is_write())
 }
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// What these requests were answered when they were executed before; nothing if they were not,
-    /// or have no idempotency key.
+    /// Returns the reply of an earlier execution of these requests, or `None` if there was none or they have
+    /// no idempotency key.
     pub(super) fn remembered(&mut self, requests: &[Request<'_>]) -> Result<Option<Reply>, Stop> {
         let Some((_, key)) = self.idempotency_key else { return Ok(None) };
         if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
@@ -81,8 +82,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
     }
 
-    /// The record of requests that have changed something, and the shard that keeps it; nothing if
-    /// they have no idempotency key.
+    /// Returns the record for requests that have changed something, and the shard that stores it. Returns
+    /// `None` if they have no idempotency key.
     pub(super) fn record(
         &self,
         requests: &[Request<'_>],
@@ -96,8 +97,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Some((shard_of(namespace, first), IdempotencyRecord { key: key.to_vec(), value, expires_at }))
     }
 
-    /// The key whose shard remembers the requests: their first one. Requests without keys are
-    /// remembered where they can have one shard only.
+    /// Returns the key whose shard stores the record: the requests' first key. Requests without keys get a
+    /// record only if they are confined to one shard.
     fn place<'q>(&self, requests: &[Request<'q>]) -> Option<(NamespaceId, &'q [u8])> {
         let first = |request: &Request<'q>| {
             request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
@@ -127,8 +128,8 @@ fn fingerprint(requests: &[Request<'_>]) -> u128 {
     hasher.digest128()
 }
 
-/// The record of commands and what they were answered. Messages are published once: a retry finds
-/// the reply without them.
+/// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
+/// again.
 fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
     let mut to = BytesMut::new();
     to.put_u128_le(fingerprint);
@@ -142,7 +143,7 @@ fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
     to.into()
 }
 
-/// The reply of a record; `None` if it is another command's, or makes no sense.
+/// Returns the reply in a record, or `None` if the record belongs to another command or is malformed.
 fn decode(record: &Bytes, fingerprint: u128) -> Option<Reply> {
     let (known, _) = record.split_first_chunk::<16>()?;
     if u128::from_le_bytes(*known) != fingerprint {

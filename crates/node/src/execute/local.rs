@@ -1,7 +1,7 @@
-//! Execution on the node's own trees, under the latches of all shards that are written to. What the
-//! requests of a buffer change is one batch, and a reply rests on the highest sequence that was
-//! read or written. Standalone nodes work like this; and replicated ones, too, where a transaction
-//! has several shards of which they are the only members: see [`multi_shard`](super::multi_shard).
+//! Execution on the node's own trees, under the latches of all shards that are written to. The changes of one
+//! input buffer form one batch, and a reply depends on the highest sequence read or written. Standalone nodes
+//! use this path. So do replicated nodes for a transaction over several shards of which they have the only
+//! replica: see [`multi_shard`](super::multi_shard).
 
 mod reads;
 
@@ -35,7 +35,7 @@ use std::sync::Arc;
 /// cluster stores one.
 pub(crate) const FROM_ONE: u8 = 1;
 
-/// What the replies of a buffer rest on: they may be sent once that is durable.
+/// The dependencies of a buffer's replies, which may be sent once these are durable.
 #[derive(Default)]
 pub(super) struct Rests {
     /// Highest sequence that was read or written.
@@ -49,7 +49,7 @@ impl Rests {
         self.sequence.set(self.sequence.get().max(sequence));
     }
 
-    /// Whether the time must be noted; it is, after this.
+    /// Returns whether the time must be recorded, and resets the flag.
     pub(super) fn take_on_time(&self) -> bool {
         self.on_time.take()
     }
@@ -57,26 +57,26 @@ impl Rests {
 
 /// The node's own trees.
 pub(crate) struct LocalSite<'n> {
-    /// For what outlives the evaluation: the interest in keys that are read from the disk.
+    /// An owned handle for what outlives the evaluation: the registrations for keys that are read from disk.
     handle: &'n Arc<LocalStore>,
     pub(super) local: &'n LocalStore,
     pub(super) latches: Latches<'n>,
     pub(super) now_ms: u64,
     /// The highest time that was used: `now_ms`, or the hybrid time.
     pub(super) time_used_ms: u64,
-    /// What the writes survive once the replies may be sent.
+    /// The durability that the writes must reach before the replies are sent.
     pub(super) durability: Durability,
     pub(super) rests: Rests,
     batch: SpareBatch,
-    /// What the changes of the overlay take in it that wait for it, at most.
+    /// An upper bound on the size of the overlay changes that have yet to be added to `batch`.
     waiting_bytes: u64,
-    /// The place of the first request that was evaluated since a batch was written.
+    /// The index of the first request evaluated since the last batch was written.
     batch_from: usize,
-    /// Places of the requests whose replies assume that `batch` is written.
+    /// The indexes of the requests whose replies assume that `batch` is written.
     dependents: Vec<usize>,
-    /// Those of them whose batch the store did not take.
+    /// The dependent requests whose batch the store refused, with their error replies.
     failed: Vec<(usize, Reply)>,
-    /// Of each request the shard of its first key, if the plan has it.
+    /// The shard of each request's first key, if the plan has it.
     shards: &'n [Option<ShardId>],
     known: KnownShard,
     /// The timestamp of the command under evaluation in an available namespace, once it has asked
@@ -86,7 +86,7 @@ pub(crate) struct LocalSite<'n> {
     is_dependent: Cell<bool>,
     /// Set if replicas store what is written.
     pub(super) replicated: Option<Replicated>,
-    /// What `batch` changes in sorted sets that something is known of.
+    /// The changes that `batch` makes to sorted sets with cached state.
     rank_changes: RankChanges,
 }
 
@@ -94,8 +94,8 @@ pub(crate) struct LocalSite<'n> {
 pub(crate) type LocalEvaluation<'f, 'r> = Evaluation<'f, 'r, LocalSite<'f>>;
 
 impl<'f> LocalEvaluation<'f, '_> {
-    /// Waits for the latches. `fetched` is what was read from the disk for the first request:
-    /// dropping that takes latches, so it has to outlive these.
+    /// Acquires the latches. `fetched` is the data read from disk for the first request. Dropping it takes
+    /// latches, so it must outlive the evaluation.
     pub(crate) fn local(
         local: &'f Arc<LocalStore>,
         plan: &'f Plan,
@@ -104,9 +104,9 @@ impl<'f> LocalEvaluation<'f, '_> {
         idempotency_key: Option<&'f [u8]>,
     ) -> Self {
         let latches = Latches::take(&local.namespaces, &plan.latches);
-        // After the latches: not below the time of any write that is seen.
+        // Read after taking the latches, so that it is not earlier than any visible write.
         let now_ms = local.time.now();
-        // One expression: what is moved is copied, and this is large.
+        // Build the large struct in one expression to avoid copies.
         let mut evaluation = Evaluation {
             view: BufferView {
                 site: LocalSite {
@@ -155,30 +155,31 @@ impl<'f> LocalEvaluation<'f, '_> {
 }
 
 impl Evaluation<'_, '_, LocalSite<'_>> {
-    /// Writes the batch; the requests from `next` on go into another. If the store does not take
-    /// it, the replies that assumed it become the error, which is answered, unless waiting may help.
+    /// Writes the batch. The requests from `next` on go into a new one. If the store refuses the batch,
+    /// returns `Capacity` when waiting may help; otherwise returns the error, which also replaces the replies
+    /// that assumed the write.
     pub(super) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
         let BufferView { site, overlay, .. } = &mut self.view;
         site.add_waiting(overlay);
         let from = std::mem::replace(&mut site.batch_from, next);
         let dependents = std::mem::take(&mut site.dependents);
         let Err(error) = site.write_batch() else {
-            // The trees show it now.
+            // The trees now have the elements.
             self.view.overlay.forget_elements();
             return Ok(None);
         };
-        // What was shown on top of the trees never came to be.
+        // The changes in the overlay were never stored.
         self.view.overlay.reset();
         if let Some(retry_after) = self.view.may_wait(&error) {
             return Err(Capacity { from, retry_after });
         }
-        // What was fetched may be older than what was written before.
+        // Prefetched data may be older than earlier writes that the overlay no longer shows.
         self.view.fetched = Fetched::none();
         self.view.site.failed.extend(dependents.into_iter().map(|at| (at, error.reply())));
         Ok(Some(error.reply()))
     }
 
-    /// Puts errors in place of those replies that assumed a write which the store did not take.
+    /// Replaces the replies that assumed a refused write with errors.
     pub(super) fn correct(&mut self, replies: &mut [Reply]) {
         for (at, error) in self.view.site.failed.drain(..) {
             if let Some(reply) = replies.get_mut(at) {
@@ -187,23 +188,22 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         }
     }
 
-    /// The work that requests need before the first of them can go on.
+    /// Returns the work that must be done before the first request of `rest` can continue.
     pub(crate) fn work(&mut self, needs: Needs, rest: &[Request<'_>]) -> Work {
         let LocalSite { handle, latches, .. } = &mut self.view.site;
-        // Only what is latched has to be the newest.
+        // Only keys in latched shards need their newest state.
         needs.into_work(rest, &mut |shard, key| {
             let writer = latches.get_mut(shard);
             (None, writer.map(|writer| Interest::begin(handle, shard, key, &mut writer.fetching)))
         })
     }
 
-    /// The sequence that all replies rest on, and how durable it must be.
+    /// Returns the sequence that all replies depend on, and the durability that it must reach.
     pub(crate) fn rests_on(&self) -> (Sequence, Durability) {
         (self.view.site.rests.sequence.get(), self.view.site.durability)
     }
 
-    /// Takes the effects of a command over: into the batch, and into the overlay for the commands
-    /// that follow.
+    /// Adds the effects of a command to the batch, and to the overlay for the commands that follow.
     fn apply(&mut self, last: bool) {
         let BufferView { site, overlay, namespace, .. } = &mut self.view;
         let (namespace, effects) = (*namespace, self.effects.as_slice());
@@ -212,7 +212,8 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             overlay.clear(namespace);
         }
         if namespace.mode() == Mode::Strong {
-            // A command's writes to one shard make one item: none may find its key in the open one.
+            // A command's writes to one shard form one item, so close the open item if it has any of their
+            // keys.
             for effect in effects {
                 let rewritten_at = overlay.version(namespace, effect.key());
                 let shard = site.known.shard_of(namespace, effect.key());
@@ -233,7 +234,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 let changes = (shard.index, self.effects.elements());
                 site.rank_changes.add(&site.local.ranks, (tree, version), effect, changes);
             }
-            // A key that is written again and again, such as that of a large list, has one place in the batch.
+            // A key that is written repeatedly, such as that of a large list, appears only once in the batch.
             site.waiting_bytes += effect_bytes(effect);
             let change = Change { namespace, version, effect: effect.clone(), waits_for: Some(shard) };
             if let Some(former) = overlay.set(change).filter(|former| former.waits_for.is_some()) {
@@ -244,7 +245,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         for (key, change) in elements.iter() {
             let shard = site.known.shard_of(namespace, change.owner.as_slice());
             if let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) {
-                // That of the metadata entry.
+                // Elements get the op id of their metadata entry.
                 put_element(&mut site.batch, tree, writer.write(), (key, change));
             }
         }
@@ -259,8 +260,8 @@ impl LocalSite<'_> {
     /// becomes durable with its first writes.
     fn renew_exhausted_epochs(&mut self) {
         for writer in self.latches.writers().filter(|writer| writer.is_exhausted()) {
-            // Without a next epoch the writes that follow end in the serials that are left: a
-            // reserve of millions.
+            // If there is no next epoch, the following writes use the remaining serials, a reserve of
+            // millions.
             if let Ok(epoch) = self.local.system.next_epoch(&mut self.batch) {
                 writer.begin_epoch(epoch);
             }
@@ -273,7 +274,7 @@ impl LocalSite<'_> {
             let Some(writer) = self.latches.get_mut(shard) else { continue };
             writer.fetching.all_written();
             if let Some(tree) = self.local.tree(shard) {
-                // An item of its own, above all writes before it; those after it open another.
+                // A clear is an item of its own, ordered after all earlier writes and before all later ones.
                 writer.close();
                 self.batch.clear(tree, writer.write());
                 writer.close();
@@ -281,7 +282,7 @@ impl LocalSite<'_> {
         }
     }
 
-    /// Adds the changes that wait for the batch.
+    /// Adds the overlay's pending changes to the batch.
     fn add_waiting(&mut self, overlay: &mut Overlay<'_>) {
         self.waiting_bytes = 0;
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
@@ -351,7 +352,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 if let Some(error) = refused
                     && evaluation.view.site.is_dependent.get()
                 {
-                    // The command has seen what was refused.
+                    // The command has read a write that was refused.
                     evaluation.effects.clear();
                     return Ok(error);
                 }

@@ -1,4 +1,4 @@
-//! The scripts and functions of a node that take long: one runs at a time, and clients may end it.
+//! Tracks a node's long-running scripts and functions. One runs at a time, and clients may kill it.
 
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
@@ -6,18 +6,19 @@ use kvorum_sync::Moment;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The scripts that take long.
+/// The state of long-running scripts.
 #[derive(Default)]
 pub(crate) struct LongScripts {
-    /// Held by the one that runs: each has a Lua state of its own.
+    /// Held by the running script. Scripts are serialized because each needs a Lua state of its own.
     pub(super) turn: Mutex<()>,
-    /// How often it was asked to end while one ran.
+    /// The number of kill requests that found a running script.
     pub(super) kills: AtomicU64,
     running: Mutex<Option<RunningCode>>,
 }
 
 impl LongScripts {
-    /// Ends the script that runs, or the function. `Err`: there is none; of the other kind, if there is one.
+    /// Kills the running script, or the running function if `is_function` is set. If there is none, the error
+    /// holds the running code of the other kind, if any.
     pub(crate) fn kill(&self, is_function: bool) -> Result<(), Option<RunningCode>> {
         let running = self.running.lock();
         match &*running {
@@ -29,16 +30,16 @@ impl LongScripts {
         }
     }
 
-    /// The one that runs.
+    /// Returns the running script or function.
     pub(crate) fn running(&self) -> Option<RunningCode> {
         self.running.lock().clone()
     }
 }
 
-/// A script or function that takes long.
+/// A long-running script or function.
 #[derive(Debug, Clone)]
 pub struct RunningCode {
-    /// The name of a function, the digest of a script.
+    /// The name of the function, or the digest of the script.
     pub name: String,
     /// Whether it is a function.
     pub is_function: bool,
@@ -54,7 +55,7 @@ impl RunningCode {
     }
 }
 
-/// Shows what runs for as long as it does.
+/// Publishes the running code until it is dropped.
 pub(super) struct Shown<'s>(&'s LongScripts);
 
 impl<'s> Shown<'s> {

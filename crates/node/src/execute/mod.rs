@@ -72,14 +72,14 @@ use kvorum_model::{Group, Reply};
 use std::sync::Arc;
 use strings::Written;
 
-/// Requests that are evaluated under the same latches: more are executed in several rounds, so that
-/// others get their turn.
+/// The maximum number of requests evaluated under one acquisition of the latches. More take several rounds,
+/// so that other connections can proceed.
 const ROUND_REQUESTS_MAX: usize = 512;
 
-/// After so many bytes of values a caller gets its buffer back.
+/// The size of values after which `read_strings` returns to its caller.
 const STRINGS_BYTES: u64 = 128 << 10;
 
-/// Executes what the node keeps alone, and no more.
+/// Executes requests in standalone mode, up to the first that cannot run in that mode.
 pub(crate) fn execute(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -90,7 +90,8 @@ pub(crate) fn execute(
     execute_by(local, session, requests, replies, hold, true)
 }
 
-/// Answers the first requests straight into `buffer`, as far as they [can be](direct_reads).
+/// Writes the replies to the leading requests straight into `buffer`, as far as the [fast path](direct_reads)
+/// allows.
 pub(crate) fn read_strings(
     local: &LocalStore,
     session: &mut Session,
@@ -105,7 +106,8 @@ pub(crate) fn read_strings(
     StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
 }
 
-/// As [`execute`]. `is_direct`: the first requests are [answered](direct_reads) or [written](direct_writes) directly as far as that is possible.
+/// Like [`execute`]. With `is_direct`, the leading requests use the fast paths for [reads](direct_reads) and
+/// [writes](direct_writes) where possible.
 fn execute_by(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -127,7 +129,7 @@ fn execute_by(
         && capacity > 0
     {
         let rest = requests.get(progress.executed..).unwrap_or_default();
-        // A request with an id is a round for itself.
+        // A request with an idempotency key gets a round of its own.
         let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
             Some(before) => before.max(1),
             None => ROUND_REQUESTS_MAX,
@@ -151,7 +153,8 @@ fn execute_by(
     progress
 }
 
-/// Executes as many of the first requests as need no evaluation. With their number comes what the replies rest on.
+/// Executes the leading requests that need no evaluation. Returns their number and the dependencies of their
+/// replies.
 fn execute_directly(
     local: &LocalStore,
     session: &Session,
@@ -181,7 +184,8 @@ fn execute_directly(
     }
 }
 
-/// Answers the sequence that the replies rest on, with the durability that they are to have.
+/// Executes one round. Returns the sequence that the replies depend on, and the durability that it must
+/// reach.
 fn execute_round(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -210,7 +214,7 @@ fn execute_round(
     let seeds = Seeds::from(fetched.seed);
     let ready = requests.get(..plan.ready).unwrap_or_default();
     let reads = || ready.iter().filter(|request| !request.spec.is_write());
-    // Before the latches are taken, for which others may wait.
+    // Prefetch before taking the latches, for which other connections may be waiting.
     early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
     early_loads::load_to_write(local, ready, &plan);
     let mut evaluation =
@@ -242,7 +246,7 @@ fn execute_round(
     }
     let rests_on = evaluation.rests_on();
     let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).unwrap_or_default()));
-    // The latches are given back before anything fetched is dropped, which takes them.
+    // Release the latches first: dropping fetched data acquires them.
     drop(evaluation);
     if let Some(work) = needed {
         // What was fetched belongs to the first request, which may still need it.
@@ -253,7 +257,7 @@ fn execute_round(
         if has_work {
             progress.blocked = Some(prefetch);
         } else {
-            // The next round has them.
+            // The next round takes the latches.
             session.fetched = prefetch.run();
         }
     } else if !is_cut {
@@ -271,7 +275,7 @@ fn concerns_collection(request: &Request<'_>) -> bool {
     matches!(request.spec.group, Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo)
 }
 
-/// The wait until `sequence` is durable in that class; `None` if it is already.
+/// Returns a commit that resolves when `sequence` reaches `durability`, or `None` if it already has.
 pub(crate) fn commit(local: &LocalStore, sequence: Sequence, durability: Durability) -> Option<Commit> {
     (sequence > local.store.acknowledged(durability)).then(|| Commit::new(&local.store, sequence, durability))
 }
@@ -380,7 +384,7 @@ mod tests {
         version_after_set(&node, &mut Session::new());
         node.flush().unwrap();
         node.shutdown().unwrap();
-        // Another start has nothing in its cache.
+        // Restart the node to empty its cache.
         let fs = fs.after_kill();
         let node = open(&fs);
         fs.set_cold_reads(1);

@@ -1,6 +1,6 @@
-//! Transactions over shards of which this node is the only member: evaluated as in standalone mode,
-//! and stored as one item a shard, all of them in one batch. With one member what is durable is
-//! committed, and the log keeps its order, so there is nothing else to wait for.
+//! Transactions over shards whose only replica is on this node. They are evaluated as in standalone mode and
+//! stored as one item per shard, all in one batch. With a single replica, durable means committed, and the
+//! log preserves order, so there is nothing else to wait for.
 
 use super::local::{LocalEvaluation, LocalSite};
 use super::overlay::Overlay;
@@ -19,21 +19,21 @@ use std::time::Duration;
 /// How long a transaction waits before it checks the capacity of a replica's window again.
 const CAPACITY_AFTER: Duration = Duration::from_millis(1);
 
-/// This node is not the only one that keeps all of the shards, or does not lead one of them now.
+/// This node does not have the only replica of every shard, or does not currently lead one of them.
 #[derive(Debug)]
 pub(crate) struct NotAlone;
 
-/// What is to be stored by the replicas of the latched shards.
+/// The changes to be stored by the replicas of the latched shards.
 pub(crate) struct Replicated {
-    /// The earliest of their last items' times, and what must be durable for all of those times.
+    /// The earliest time among the shards' last items, and the sequence at which all those times are durable.
     pub(super) noted: (u64, Sequence),
     /// What each shard's item will hold.
     drafts: BTreeMap<ShardId, WriteSet>,
-    /// What came of it: to be carried out once the latches are given back.
+    /// The results of the proposals, to be carried out after the latches are released.
     done: Vec<Proposed>,
 }
 
-/// An item that a replica took, and what it wants.
+/// An item proposed to a replica, and the replica's output.
 pub(crate) struct Proposed {
     pub(crate) shard: ShardId,
     /// None if the store refused it.
@@ -48,14 +48,14 @@ impl Replicated {
 }
 
 impl LocalEvaluation<'_, '_> {
-    /// From here on the replicas of the latched shards store what is written.
+    /// Routes subsequent writes through the replicas of the latched shards.
     pub(crate) fn replicate(&mut self) -> Result<(), NotAlone> {
         self.view.site.replicate()?;
         self.view.now_ms = self.view.site.now_ms;
         Ok(())
     }
 
-    /// What the replicas want, after the latches were given back.
+    /// Takes the replicas' output, to be carried out after the latches are released.
     pub(crate) fn take_proposed(&mut self) -> Vec<Proposed> {
         let replicated = self.view.site.replicated.as_mut();
         replicated.map(|replicated| std::mem::take(&mut replicated.done)).unwrap_or_default()
@@ -86,7 +86,7 @@ impl LocalSite<'_> {
         let Some(replicated) = &mut self.replicated else { return Ok(()) };
         let mut drafts = std::mem::take(&mut replicated.drafts);
         if on_time {
-            // A reply relies on an expiry: items that carry the time.
+            // A reply depends on an expiry, so every shard needs an item that carries the time.
             for (shard, _) in self.latches.iter_mut() {
                 drafts.entry(shard).or_default();
             }
@@ -157,7 +157,7 @@ impl LocalSite<'_> {
     }
 }
 
-/// Adds an effect to what an item writes.
+/// Adds an effect to an item's write set.
 pub(crate) fn add(writes: &mut WriteSet, effect: &Effect<'_>) {
     with_user_key(effect.key(), |key| match effect {
         Effect::Put { value, expires_at, tag, .. } => {

@@ -1,4 +1,4 @@
-//! What the commands of one buffer have changed and the trees may not show yet.
+//! The changes made by the commands of one buffer that may not be in the trees yet.
 
 use hashbrown::HashTable;
 use kvorum_catalog::ShardId;
@@ -6,7 +6,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Effect, ElementChanges};
 use std::hash::BuildHasher;
 
-/// Changes up to this number are searched one by one.
+/// Up to this number of changes, lookups use a linear search.
 const SCANNED_MAX: usize = 8;
 
 /// Initial capacity of the index.
@@ -18,7 +18,8 @@ pub(crate) struct Change<'r> {
     /// The op id or timestamp that it has, or (in a transaction) will have.
     pub(crate) version: u64,
     pub(crate) effect: Effect<'r>,
-    /// The shard whose tree gets it with the next batch, unless a later command of the buffer replaces it; `None`: it needs no place in one.
+    /// The shard whose tree gets the change with the next batch, unless a later command replaces it. `None`
+    /// if it need not be added to a batch.
     pub(crate) waits_for: Option<ShardId>,
 }
 
@@ -28,19 +29,19 @@ pub(crate) struct Overlay<'r> {
     changes: Vec<Change<'r>>,
     index: HashTable<u32>,
     hasher: foldhash::fast::FixedState,
-    /// Namespaces that were cleared: of them only `changes` exist.
+    /// The namespaces that were cleared. Only the keys in `changes` exist in them.
     cleared: Vec<NamespaceId>,
-    /// What has changed in expanded collections.
+    /// The changes to expanded collections.
     elements: Vec<(NamespaceId, ElementChanges<'r>)>,
 }
 
-/// What the overlay says of a key.
+/// The result of an overlay lookup.
 pub(crate) enum Seen<'o, 'r> {
-    /// Ask the tree.
+    /// The key is not in the overlay: read the tree.
     Nothing,
     /// Its namespace was cleared and it was not written since.
     Cleared,
-    /// This.
+    /// The key's newest change.
     Change(&'o Change<'r>),
 }
 
@@ -62,7 +63,7 @@ impl<'r> Overlay<'r> {
         self.changes.get(place).map(|change| change.version)
     }
 
-    /// Adds a change in place of the key's former one, which is returned.
+    /// Adds a change, and returns the key's previous change that it replaces.
     pub(crate) fn set(&mut self, change: Change<'r>) -> Option<Change<'r>> {
         let (namespace, key) = (change.namespace, change.effect.key());
         if let Some(former) = self.place(namespace, key).and_then(|place| self.changes.get_mut(place)) {
@@ -77,7 +78,7 @@ impl<'r> Overlay<'r> {
         None
     }
 
-    /// The changes that wait for a batch, each with its shard. From now on they don't.
+    /// Returns the changes that wait for a batch, each with its shard, and marks them as no longer waiting.
     pub(crate) fn take_waiting(&mut self) -> impl Iterator<Item = (ShardId, &Change<'r>)> {
         self.changes.iter_mut().filter_map(|change| Some((change.waits_for.take()?, &*change)))
     }
@@ -93,17 +94,17 @@ impl<'r> Overlay<'r> {
         }
     }
 
-    /// Shows nothing of expanded collections any more: the trees do.
+    /// Drops the element changes once the trees have them.
     pub(crate) fn forget_elements(&mut self) {
         self.elements.clear();
     }
 
-    /// What has changed in the expanded collections of a namespace.
+    /// Returns the changes to the expanded collections of a namespace.
     pub(crate) fn elements(&self, namespace: NamespaceId) -> Option<&ElementChanges<'r>> {
         self.elements.iter().find(|(of, _)| *of == namespace).map(|(_, changes)| changes)
     }
 
-    /// The same of all namespaces.
+    /// Returns the changes to the expanded collections of all namespaces.
     pub(crate) fn all_elements(&self) -> &[(NamespaceId, ElementChanges<'r>)] {
         &self.elements
     }
@@ -121,7 +122,7 @@ impl<'r> Overlay<'r> {
         }
     }
 
-    /// Shows nothing any more.
+    /// Drops all changes.
     pub(crate) fn reset(&mut self) {
         self.changes.clear();
         self.index.clear();
@@ -129,7 +130,7 @@ impl<'r> Overlay<'r> {
         self.elements.clear();
     }
 
-    /// Whether it shows nothing.
+    /// Returns whether the overlay has no changes.
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.cleared.is_empty()
     }

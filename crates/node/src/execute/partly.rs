@@ -1,22 +1,22 @@
-//! How far a command is that is executed in chunks.
+//! The progress of a command that is executed in chunks.
 
 use kvorum_engine::{Durability, Sequence};
 use kvorum_model::{CommandSpec, ErrorReply, Publication, Reply};
 
-/// A command of which some pieces are executed. Its connection keeps it until it has a reply.
+/// A partially executed command. Its connection keeps this state until the command has a reply.
 pub(crate) struct Partly {
-    /// Words that are done, the name among them.
+    /// The number of words processed, including the command name.
     pub(super) words: usize,
     pub(super) merged: Merged,
-    /// What is published with the reply.
+    /// The messages to publish with the reply.
     pub(super) messages: Vec<Publication>,
     /// Bytes of the replies so far.
     pub(super) bytes: u64,
-    /// What the reply rests on so far.
+    /// The dependencies of the reply so far.
     pub(super) rests_on: (Sequence, Durability),
 }
 
-/// The reply of the pieces so far.
+/// The merged reply of the chunks so far.
 pub(super) enum Merged {
     Ok,
     Sum(i64),
@@ -24,7 +24,8 @@ pub(super) enum Merged {
 }
 
 impl Merged {
-    /// How the command's pieces are put together; `None`: it can't be cut. The table says it in the words that cluster clients go by.
+    /// Returns how the command's chunks are merged, or `None` if it cannot be split. This follows the command
+    /// tips that cluster clients use.
     pub(super) fn of(spec: &CommandSpec) -> Option<Merged> {
         let says = |tip: &str| spec.tips.contains(&tip);
         match (says("request_policy:multi_shard"), says("response_policy:agg_sum")) {

@@ -1,4 +1,4 @@
-//! What must be held and made before requests can be evaluated.
+//! Determines the latches and the preparatory work that requests need before they can be evaluated.
 
 use super::site::Isolation;
 use crate::local_store::LocalStore;
@@ -14,30 +14,30 @@ use kvorum_engine::Durability;
 use kvorum_model::{Keyspace, Run};
 use smallvec::SmallVec;
 
-/// What the requests of a buffer need.
+/// The execution plan for the requests of a buffer.
 pub(crate) struct Plan {
     /// Shards whose latches are held while the requests are evaluated.
     pub(crate) latches: ShardSet,
-    /// Requests that can be evaluated; the one after them needs `work` first.
+    /// The number of requests that can be evaluated. The next one needs `work` first.
     pub(crate) ready: usize,
     pub(crate) work: Option<Work>,
     /// Set if the request after them also concerns other nodes.
     pub(crate) elsewhere: bool,
-    /// Whether the node keeps by itself what is touched: no member of a group has a part in it.
+    /// Whether the requests run in standalone mode, without any replica.
     pub(crate) standalone: bool,
-    /// Of each ready request the shard of its first key, where it was needed for the latches.
+    /// The shard of each ready request's first key, if it was computed for the latches.
     pub(crate) shards: SmallVec<[Option<ShardId>; 64]>,
-    /// What a write must survive: of the namespaces that are touched, the one that asks for most.
+    /// The strictest durability class among the namespaces that are touched.
     pub(crate) durability: Durability,
 }
 
-/// The shard of one key of the request under evaluation, which is asked for several times: hashing
-/// costs as much as a lookup.
+/// Caches the shard of one key of the current request. It is needed several times, and hashing costs as much
+/// as a lookup.
 #[derive(Default)]
 pub(crate) struct KnownShard(Option<(NamespaceId, *const [u8], ShardId)>);
 
 impl KnownShard {
-    /// Of a request's first key, if the plan has it.
+    /// Caches the shard of a request's first key, if the plan has it.
     pub(crate) fn of(request: &Request<'_>, shard: Option<ShardId>) -> KnownShard {
         let key = request.spec.keys_of(request.args).next();
         KnownShard(shard.zip(key).map(|(shard, key)| (request.namespace, std::ptr::from_ref(key), shard)))
@@ -53,7 +53,7 @@ impl KnownShard {
 }
 
 impl Plan {
-    /// A plan for nothing yet.
+    /// Creates an empty plan.
     pub(crate) fn new(hold: Option<&StandaloneGuard<'_>>) -> Plan {
         Plan {
             latches: ShardSet::default(),
@@ -137,7 +137,7 @@ impl Plan {
             return None;
         }
         let is_available = request.namespace.mode() == Mode::Available;
-        // Those of members are their matter.
+        // Replicas create their own trees.
         if !namespace.has_trees() && (is_available || self.standalone) {
             return Some(Work::Trees(request.namespace));
         }
@@ -146,8 +146,8 @@ impl Plan {
     }
 }
 
-/// Whether a command is evaluated under latches: it writes, or it must see several keys as of one
-/// moment.
+/// Returns whether a command is evaluated under latches: it writes, or it needs a consistent view of several
+/// keys.
 pub(crate) fn needs_latches(request: &Request<'_>) -> bool {
     let (spec, args) = (request.spec, request.args);
     let has_one = spec.first_key == spec.last_key && spec.key_specs.is_empty();

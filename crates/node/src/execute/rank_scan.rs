@@ -1,5 +1,6 @@
-//! Scans of large sorted sets for what a node remembers of them. They read a snapshot without latches, on a thread that may wait for the disk, while
-//! others go on to change the set: those changes are kept, and taken over at the end.
+//! Scans of large sorted sets that fill their boundary caches and rank indexes. A scan reads a snapshot
+//! without latches, on a thread that may block. Concurrent changes to the set are recorded and applied at the
+//! end.
 
 use super::tree_elements::direction;
 use crate::local_store::LocalStore;
@@ -9,13 +10,13 @@ use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Direction, FoundKind, Scan, ScanLimit, Scanned, Tree, View};
 
-/// Entries that may lie between two members whose ranks are known, deleted ones included.
+/// The entry budget per member of a bucket, including tombstones.
 const ENTRIES_FOR_MEMBER: u64 = 4;
 
-/// A void that is worth a scan counts as much as so many entries that were crossed.
+/// The weight, in skipped tombstones, of an empty range that was worth a scan.
 const CROSSED: u64 = 4_096;
 
-/// How often a request has sets scanned before it does without.
+/// The maximum number of scans per request, after which it proceeds without them.
 pub(super) const RANK_SCANS_MAX: usize = 8;
 
 /// A scan that a command waits for.
@@ -25,7 +26,7 @@ pub(crate) struct RankScan {
     pub(super) tree: Tree,
     pub(super) id: SetId,
     pub(super) owner: Vec<u8>,
-    /// The first tree key that is read, and the first one behind.
+    /// The range of tree keys to read: `low` is inclusive, `high` exclusive.
     pub(super) low: Key,
     pub(super) high: Key,
     pub(super) wanted: WantedRanks,
@@ -34,16 +35,17 @@ pub(crate) struct RankScan {
 /// What a scan looks for.
 #[derive(Debug)]
 pub(super) enum WantedRanks {
-    /// The first or last member there.
+    /// The first or last member in the range.
     Next { is_backward: bool },
-    /// All members of the bucket that begins with this key; empty: of the first one, or of the set. `to`: where the next one begins.
+    /// The count of the members in the bucket from `from` to `to`. An empty `from` means the first bucket or
+    /// the whole set.
     Counted { from: Key, to: Option<Key> },
     /// All members of a small set, to be kept.
     Whole,
 }
 
 impl RankScan {
-    /// Reads the set, unless another scan has answered meanwhile. Blocks.
+    /// Scans the set, unless another scan has done so meanwhile. Blocks.
     pub(crate) fn run(&self, local: &LocalStore) -> Result<()> {
         {
             let _turn = local.ranks.scanning.lock();
@@ -58,7 +60,7 @@ impl RankScan {
             };
             let found = self.read(local, &view)?;
             let Some(shard) = local.shard(self.shard) else { return Ok(()) };
-            // Under the latch no write is in the tree that the changes do not have.
+            // Under the latch, every write in the tree is also among the recorded changes.
             let _latch = shard.latch();
             local.ranks.learn(self.id, metadata.version, found);
         }
@@ -102,7 +104,7 @@ impl RankScan {
     }
 }
 
-/// All keys of a scan; `None` if they are more or take more than allowed.
+/// Returns all keys of a scan, or `None` if they exceed `count_max` or `bytes_max`.
 fn keys(mut scan: Scan, count_max: usize, bytes_max: usize) -> Result<Option<Vec<Key>>> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     while let Scanned::Entry(key, _) = scan.step()? {
@@ -125,7 +127,8 @@ struct Counter {
 }
 
 impl Counter {
-    /// Makes one bucket of two neighbours, so that very many members are counted, too. Answers what the buckets take.
+    /// Merges adjacent pairs of buckets, so that very large sets fit. Returns the new size of the buckets in
+    /// bytes.
     fn thin_out(&mut self) -> usize {
         self.every = self.every.saturating_mul(2);
         self.buckets = halve(std::mem::take(&mut self.buckets));
@@ -151,7 +154,8 @@ impl Counter {
                     is_full = false;
                     self.last = Some(key);
                 }
-                // Many deleted members: the search for one behind them should not cross them again. What is known has to stay small, though.
+                // After many tombstones, start a new bucket so that later searches skip them, as long as the
+                // index stays small.
                 Scanned::LimitReached => {
                     is_full = bytes < self.bytes_max / 4;
                     scan.renew(limit);

@@ -1,4 +1,5 @@
-//! Members of large sorted sets by score: read from where the first one can be, counted and found with the help of the rank index.
+//! Reads the members of large sorted sets by score. Reads skip known empty ranges, and counts and rank
+//! lookups use the rank index.
 
 use super::cache_miss::Needs;
 use super::elements::Cut;
@@ -14,14 +15,15 @@ use kvorum_model::{
 };
 use std::ops::ControlFlow;
 
-/// A read of so few members may be one from the end of a queue.
+/// A read of at most this many members may be a pop from the end of a queue.
 const FEW: usize = 16;
 
-/// A bucket that has grown to so many times the usual size is counted anew.
+/// A bucket that has grown beyond this multiple of the usual size is recounted.
 const BUCKET_SIZES_MAX: u64 = 8;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// The set of a range as its tree has it; `None`: that is not in memory, or nothing is to be remembered.
+    /// Returns the id and stored version of a range's set, or `None` if its metadata is not in memory or the
+    /// caches are disabled.
     pub(super) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<SetNow<'k>> {
         self.tools.ranks.every()?;
         let (incarnation, owner) = (incarnation_of(range.bounds().0)?, range.owner());
@@ -32,7 +34,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
-    /// Has a range of a set scanned.
+    /// Requests a scan of a range of a set.
     fn needs_scan(
         &self,
         (tree, set): (&Tree, SetNow<'_>),
@@ -51,7 +53,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.fetched.rank_scans < RANK_SCANS_MAX
     }
 
-    /// Visits members by score or pending entries in a tree, except where it is known that there are none: deleted ones are crossed once, not by every reader.
+    /// Visits members by score, or pending stream entries, skipping known empty ranges. Tombstones are thus
+    /// crossed once, not by every reader.
     pub(super) fn visit_between_voids(
         &self,
         tree: &Tree,
@@ -72,7 +75,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             let ((low, high), (from, to)) = (rest.bounds(), part.bounds());
             let is_void = seen.elements == 0 && seen.cut.is_none() && !seen.is_enough;
             if is_void && low < from && to < high {
-                // A member that was alone among deleted ones is gone: those on either side belong together again.
+                // The only member between two empty ranges is gone, so merge them.
                 seen.voids.push(Void { from: from.into(), to: to.into(), crossed: 0 });
             }
             if (!seen.voids.is_empty() || seen.crossed > 0)
@@ -104,7 +107,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// Has all members of a small set read once commands have crossed many of its tombstones, as now.
+    /// Requests that a small set be cached whole once commands have skipped many of its tombstones. `crossed`
+    /// is the number just skipped.
     fn check_crossed(
         &self,
         set: (&Tree, SetNow<'_>),
@@ -122,7 +126,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// How many members a range has, with the changes of the commands before.
+    /// Counts the members of a range, including the changes of earlier commands.
     pub(super) fn count_stored(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
         let before = self.count_in_tree(range)?;
         let changes = self.overlay.elements(self.namespace);
@@ -152,7 +156,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if !self.may_scan() {
             return self.count_each(range);
         }
-        // Few are counted sooner than an index is made.
+        // Counting a few members is faster than building an index.
         let few = usize::try_from(ranks.every().unwrap_or(0)).unwrap_or(usize::MAX).saturating_mul(2);
         let count = self.count_each(&range.clone().limit(few))?;
         if count < few as u64 {
@@ -174,7 +178,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(count)
     }
 
-    /// The range of a bucket; an error if it has so many members that they are to be counted first.
+    /// Returns the range of a bucket, or requests a recount if it has grown too large.
     fn bucket<'k>(
         &self,
         set: (&Tree, SetNow<'_>),
@@ -193,7 +197,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(bucket)
     }
 
-    /// How many members a tree has before a key, in a set whose members were counted.
+    /// Returns the number of stored members before `key`, in a set that has a rank index.
     fn rank_in_tree(
         &self,
         (tree, set): (&Tree, SetNow<'_>),
@@ -212,12 +216,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(place.before + before)
     }
 
-    /// Counts the first members of a bucket: those of a range that begins with it. A large bucket is cut on the way.
+    /// Counts the members of `first`, a range at the start of a bucket. A large bucket is split along the
+    /// way.
     fn count_in_bucket(&self, set: SetNow<'_>, first: &ElementRange<'_>, place: &Place) -> Result<u64, Stop> {
         let (whole, mut parts) = (first.whole(), Vec::new());
         let (mut count, mut part) = (0, Bucket { from: place.from.clone(), count: 0 });
         self.visit_tree(first, &mut |rest, _| {
-            // None becomes smaller than usual: the last part has all that are left.
+            // No part may be smaller than the usual size, so the last one takes the remainder.
             if part.count == place.every && place.count.saturating_sub(count) >= place.every {
                 let next = Bucket { from: [whole.bounds().0, rest].concat().into(), count: 0 };
                 parts.push(std::mem::replace(&mut part, next));
@@ -235,7 +240,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(count)
     }
 
-    /// A member at or before the one of a rank, with the changes of the commands before.
+    /// Returns a member at or before `rank`, including the changes of earlier commands.
     pub(super) fn anchor_stored(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         let none = ElementChanges::default();
         let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
@@ -259,7 +264,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                 let mut bucket = self.bucket((tree, set), range, &place)?;
                 let inside = rank.saturating_sub(place.before);
                 if inside >= place.every && place.count >= place.every * 2 {
-                    // From now on there is a nearer one.
+                    // Split the bucket, so that this and later lookups get a closer anchor.
                     let first = bucket.clone().limit(usize::try_from(inside + 1).unwrap_or(usize::MAX));
                     self.count_in_bucket(set, &first, &place)?;
                     place = self.tools.ranks.of_rank(set, rank).unwrap_or(place);

@@ -1,5 +1,6 @@
-//! Elements that the commands of one buffer read together. Where many `ZPOPMIN` are sent at once, each of them begins at the same element of the tree,
-//! which changes only behind the last of them: the second reads some more than it needs, and the others find theirs here.
+//! Element read-ahead shared by the commands of one buffer. When many `ZPOPMIN` commands are pipelined, each
+//! starts at the same element of the tree, which changes only after the last of them. The second command
+//! reads more than it needs, and the rest are served from here.
 
 use super::site::Site;
 use super::view::BufferView;
@@ -12,10 +13,10 @@ use std::ops::ControlFlow;
 
 /// Ranges of more elements are not kept.
 const KEPT_ELEMENTS_MAX: usize = 256;
-/// So many are read ahead at first, later as many as there are already.
+/// The initial read-ahead. Later reads double the number of cached elements, up to the maximum.
 const AHEAD_ELEMENTS_MIN: usize = 16;
 const AHEAD_ELEMENTS_MAX: usize = 128;
-/// Longer elements are not worth it.
+/// Larger elements are not worth caching.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
 
 /// The first elements of a range, as a tree has them.
@@ -23,11 +24,11 @@ pub(super) struct ReadAhead {
     low: TreeKey,
     high: TreeKey,
     is_backward: bool,
-    /// Of the metadata entry, which every write to the collection changes.
+    /// The version of the metadata entry, which every write to the collection changes.
     version: Version,
-    /// What the keys have behind the space, and the values.
+    /// The key suffixes and values of the elements.
     elements: Vec<(SmallVec<[u8; 32]>, Bytes)>,
-    /// There are no more.
+    /// Whether the range has no further elements.
     is_whole: bool,
 }
 
@@ -48,7 +49,7 @@ impl ReadAhead {
         self.elements.push((SmallVec::from_slice(rest), value.clone()));
     }
 
-    /// What of the range is behind those that are here.
+    /// Returns the part of `range` after the cached elements.
     fn behind<'k>(&self, range: &ElementRange<'k>) -> ElementRange<'k> {
         match self.elements.last() {
             Some((last, _)) => range.clone().beyond(last),
@@ -58,7 +59,7 @@ impl ReadAhead {
 }
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Visits a range of elements as their tree has them, which the commands behind this one may visit again.
+    /// Visits a range of stored elements, caching them for later commands of the buffer.
     pub(super) fn visit_together(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         let is_kept = self.is_write && self.goes_on && range.elements_max() <= KEPT_ELEMENTS_MAX;
         let known = self.read_ahead.take();
@@ -104,7 +105,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(())
     }
 
-    /// Reads some elements more, as far as they are in memory.
+    /// Reads further elements ahead, as far as they are in memory.
     fn read_on(
         &self,
         tree: &kvorum_engine::Tree,
@@ -121,7 +122,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(())
     }
 
-    /// Where a command before this one has read some elements of a range.
+    /// Returns the part of `range` from which an earlier command has cached elements.
     pub(super) fn kept_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         let known = self.read_ahead.take();
         let (low, high) = range.bounds();

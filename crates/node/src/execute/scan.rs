@@ -1,6 +1,5 @@
-//! Commands over all keys, within a pipeline and within a transaction. The keys are read without
-//! latches, where waiting does no harm. In a transaction they count as long as nothing was written
-//! since.
+//! Keyspace commands in pipelines and transactions. The keys are read without latches on a thread that may
+//! block. In a transaction the result is valid only if nothing has been written since.
 
 use super::cache_miss::Needs;
 use super::evaluation::{CommitSite, Evaluation};
@@ -11,15 +10,15 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Effect, ErrorReply, Keyspace, Reply, Stop, check_flush, gone_since};
 use std::collections::BTreeSet;
 
-/// How often a command over all keys is read again because they have changed meanwhile.
+/// The maximum number of times that a keyspace command is rescanned because of concurrent writes.
 pub(crate) const SCANS_MAX: usize = 8;
 
-/// Why a command over all keys is given up.
+/// The error of a keyspace command that has used up its rescans.
 pub(crate) const KEEPS_CHANGING: &str =
     "BUSY the keys change faster than they can be read inside MULTI: ask outside of it";
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// The reply of a command over all keys. What is to be read for it is noted in the view.
+    /// Returns the reply to a keyspace command, or records in the view what must be read first.
     pub(super) fn keyspace(&mut self, kind: Keyspace, request: &Request<'r>) -> Result<Reply, Stop> {
         let next = self.view.site.one_shard().map(|(_, next)| next);
         let is_apart = self.view.isolation == Isolation::Each;
@@ -43,7 +42,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let scanned =
             view.fetched.scanned.iter().find(|(of, _)| *of == view.index).map(|(_, scanned)| scanned);
         if is_apart {
-            // Read after everything before it was written, so the trees have shown all.
+            // The scan ran after all earlier commands were written, so the trees had all their changes.
             let Some(scanned) = scanned else { return read(reading) };
             view.site.rest_on(Read::AllKeys(&scanned.seen));
             return Ok(scanned.answer.clone().into_reply());
@@ -91,7 +90,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     }
 }
 
-/// The error for a command that the leader of one shard can't execute.
+/// Returns the error for a command that the leader of a single shard cannot execute.
 pub(super) fn not_of_one_shard(name: &str) -> Stop {
     Stop::Error(ErrorReply::new(format!("ERR {name} is not for the keys of one shard")))
 }

@@ -1,5 +1,6 @@
-//! Scripts. Each is executed as one command is: its own commands read through its view and see what those before them have changed; all that they
-//! change together is the effects of the script. A script that needs the disk is run again from its start once that was read.
+//! Script execution. A script is executed like a single command: its commands read through its view and see
+//! each other's changes, which together form the script's effects. A script that needs the disk is restarted
+//! once the data has been read.
 
 use super::code::{Code, INTERPRETER, KnownCode};
 use super::guard::ScriptGuard;
@@ -24,49 +25,51 @@ use kvorum_sync::{Moment, OpId};
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Instructions of a script under the latches of its shards: some milliseconds. One that takes longer is executed speculatively.
+/// The instruction budget of a script under latches, worth a few milliseconds. A longer script is executed
+/// speculatively.
 const LATCHED_INSTRUCTIONS_MAX: u64 = 100_000;
 
-/// The same in time, for instructions that take long.
+/// The time budget of a script under latches, for slow instructions.
 const LATCHED_MICROS_MAX: u64 = 10_000;
 
-/// What a script is run in.
+/// The environment that a script runs in.
 pub(super) struct Surroundings<'s> {
-    /// What its commands see, but for its own changes.
+    /// The view that its commands read, below the script's own changes.
     pub(super) view: &'s dyn View,
-    /// Whether the shard of a key is held for the script; if not, what is to be done.
+    /// Checks that the shard of a key is held for the script.
     pub(super) reaches: &'s dyn Fn(&[u8]) -> Result<(), Stop>,
-    /// The same of all shards.
+    /// Checks that all shards are held for the script.
     pub(super) reaches_all: &'s dyn Fn() -> Result<(), Stop>,
     pub(super) code: &'s KnownCode,
-    /// Tells how many listen to what a script publishes.
+    /// Supplies the number of subscribers for messages that the script publishes.
     pub(super) pubsub: &'s PubSub,
-    /// Where its keys are.
+    /// The namespace of the script's keys.
     pub(super) namespace: NamespaceId,
     pub(super) limits: Limits,
     pub(super) namespaces: &'s Table,
-    /// Set without latches: reads all keys.
+    /// Runs keyspace commands. Set only when running without latches.
     pub(super) all_keys: Option<ReadAll<'s>>,
-    /// Set under latches: what becomes of a script that takes long.
+    /// The hooks for speculative execution. Set only when running under latches.
     pub(super) latched: Option<Latched<'s>>,
 }
 
-/// The way to speculative execution and back.
+/// The hooks for starting a speculative execution and validating its result.
 pub(super) struct Latched<'s> {
     pub(super) namespace: NamespaceId,
-    /// Set if a script can have no other shard.
+    /// Set if the script is confined to this shard.
     pub(super) shard: Option<ShardId>,
-    /// The outcome of a script.
+    /// The outcome of an earlier speculative execution.
     pub(super) speculated: Option<&'s Speculated>,
-    /// The item that comes next, if members of a group store what is written.
+    /// The op id of the next item, if the shard is replicated.
     pub(super) next: Option<OpId>,
-    /// Whether all keys are as a script has seen them; notes what the reply rests on then.
+    /// Checks whether the keyspace is unchanged since the script read it, and if so records the reply's
+    /// dependency.
     pub(super) holds: &'s dyn Fn(&AllSeen) -> Result<bool, Stop>,
-    /// Has a script executed speculatively.
+    /// Requests the speculative execution of a script.
     pub(super) postpone: &'s dyn Fn(LongScript) -> Stop,
 }
 
-/// What a script may take.
+/// The resource limits of a script.
 pub(super) struct Bounds<'b> {
     pub(super) instructions_max: u64,
     pub(super) micros_max: u64,
@@ -115,27 +118,27 @@ pub(super) fn run(
     }
 }
 
-/// A script while it runs.
+/// A running script.
 pub(super) struct Running<'s, 'e, 'r> {
     pub(super) surroundings: &'s Surroundings<'s>,
     pub(super) bounds: &'s Bounds<'s>,
-    /// Of its commands so far.
+    /// The effects of its commands so far.
     pub(super) effects: &'e mut Effects<'r>,
     now_ms: u64,
     seed: u64,
     calls: usize,
-    /// What the effects take.
+    /// The size of the effects, in bytes.
     pub(super) bytes: u64,
-    /// What the script has published: it goes out with the reply.
+    /// The messages that the script has published. They go out with the reply.
     messages: Vec<Publication>,
     message_bytes: u64,
     begun: Moment,
-    /// What its commands may do; `None`: all.
+    /// The permissions of its commands, or `None` if unrestricted.
     guard: Option<Arc<dyn ScriptGuard>>,
 }
 
 impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
-    /// One that begins at this time, with this seed.
+    /// Prepares a run at the time `now_ms` with the random seed `seed`.
     pub(super) fn new(
         surroundings: &'s Surroundings<'s>,
         effects: &'e mut Effects<'r>,
@@ -157,7 +160,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
         }
     }
 
-    /// Runs it to its end.
+    /// Runs the script to completion.
     pub(super) fn execute(
         mut self,
         interpreter: &mut Interpreter,
@@ -179,7 +182,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
 }
 
 impl Running<'_, '_, '_> {
-    /// Takes the effects of a command over, unless they are more than can be written as one.
+    /// Adds the effects of a command to those of the script, unless the total exceeds the batch limit.
     fn take(&mut self, effects: Effects<'_>) -> Result<(), Stop> {
         let limits = self.surroundings.limits;
         check_size(&limits, &effects)?;
@@ -194,7 +197,7 @@ impl Running<'_, '_, '_> {
             return Err(ErrorReply::new(text).into());
         }
         self.bytes = sum;
-        // The words of the command end with the call.
+        // Copy the effects: they borrow the command's words, which do not outlive the call.
         self.effects.extend(effects.into_owned());
         Ok(())
     }
@@ -289,24 +292,24 @@ impl Host for Running<'_, '_, '_> {
     }
 
     fn log(&mut self, level: LogLevel, line: &str) {
-        // Others wait for the script: usually nothing is written.
+        // Other clients are waiting for the script, so log at a level that is usually disabled.
         tracing::debug!(?level, line, "redis.log");
     }
 }
 
-/// Whether the version of a key matters, which is not known of what is written speculatively.
+/// Returns whether a command uses key versions, which are unknown for speculative writes.
 fn tells_version(command: &CommandSpec, words: Args<'_>) -> bool {
     matches!(command.name, "getv" | "setv" | "delex")
         || command.name == "set" && words.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"IFVERSION"))
 }
 
-/// The reply to `TIME`: the time by which keys expire.
+/// Returns the reply to `TIME`: the time against which expiry is checked.
 fn time(now_ms: u64) -> Reply {
     let [seconds, micros] = [now_ms / 1000, now_ms % 1000 * 1000].map(|part| part.to_string());
     Reply::Array(vec![Reply::Bulk(seconds.into()), Reply::Bulk(micros.into())])
 }
 
-/// What a command of a script sees: the changes of those before it, over what the script sees.
+/// The view of a script's command: the changes of earlier commands on top of the script's view.
 struct Staged<'s, 'r> {
     below: &'s dyn View,
     effects: &'s Effects<'r>,
@@ -424,5 +427,5 @@ pub(super) fn elsewhere(key: &[u8]) -> Stop {
     )))
 }
 
-/// Bytes of a key that an error repeats at most.
+/// The maximum length of a key quoted in an error, in bytes.
 const KEY_SHOWN_BYTES: usize = 128;

@@ -1,6 +1,6 @@
-//! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY` and `FLUSHDB` of scripts. The first four read all keys, so
-//! a script that calls them is executed speculatively; what it has come to counts if nothing was
-//! written to its namespace meanwhile.
+//! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY` and `FLUSHDB` in scripts. The first four read all keys, so a script
+//! that calls them is executed speculatively. Its result is valid if nothing was written to its namespace
+//! meanwhile.
 
 use super::script::Running;
 use super::site::AllSeen;
@@ -18,7 +18,7 @@ pub(super) type ReadAll<'s> =
     &'s dyn Fn(Keyspace, &'static CommandSpec, Args<'_>, &Effects<'_>) -> Result<Reply, Stop>;
 
 impl Running<'_, '_, '_> {
-    /// A command over all keys.
+    /// Executes a keyspace command.
     pub(super) fn keyspace(
         &mut self,
         kind: Keyspace,
@@ -51,14 +51,14 @@ impl Running<'_, '_, '_> {
     }
 }
 
-/// The error of a command over all keys where a script has one shard of several.
+/// Returns the error for a keyspace command in a script that is confined to one of several shards.
 pub(super) fn concerns_all() -> Stop {
     let text = "ERR commands over all keys are for scripts on a node alone, or in a namespace of one shard";
     Stop::Error(ErrorReply::new(text))
 }
 
 impl LongScript {
-    /// Reads all keys as they are now, and notes what was seen.
+    /// Runs a keyspace command on the current state, and records that state in `seen`.
     pub(super) fn read_all(
         &self,
         local: &LocalStore,
@@ -91,7 +91,7 @@ impl LongScript {
     }
 }
 
-/// What was read, with the keys that the script has put.
+/// Adds the keys that the script has written to `answer` and returns the reply.
 fn with_changes(reading: &Reading, mut answer: Answer, changes: &[Effect<'_>]) -> Reply {
     for effect in changes {
         if let Effect::Put { key, tag, .. } = effect {

@@ -1,40 +1,40 @@
-//! What the random choices of commands follow from (`SPOP`, `HRANDFIELD`): a number for each command, which stays the same when the command is evaluated
-//! again, because it has needed the disk.
+//! Random seeds for commands such as `SPOP` and `HRANDFIELD`. Each command gets a seed that stays the same
+//! when it is evaluated again after a disk read.
 
 use crate::cursor::Cursors;
 use parking_lot::Mutex;
 use std::cell::Cell;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The seeds of commands that follow each other. They follow from one number, which is drawn when the first command wants one.
+/// The seeds of consecutive commands. They derive from one base value, which is drawn on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Seeds(Cell<Option<u64>>);
 
 impl Seeds {
-    /// The seeds that [`first`](Seeds::first) has counted.
+    /// Restores the seeds from a base returned by [`first`](Seeds::first).
     pub(crate) fn from(first: Option<u64>) -> Seeds {
         Seeds(Cell::new(first))
     }
 
-    /// The seed of the command at a place.
+    /// Returns the seed of the command at `index`.
     pub(crate) fn of(&self, index: usize, random: &Mutex<Cursors>) -> u64 {
         let first = self.0.get().unwrap_or_else(|| random.lock().draw());
         self.0.set(Some(first));
         seed_of(first, index)
     }
 
-    /// What the seeds of the commands from a place on follow from; `None`: no command has wanted one.
+    /// Returns the base for the commands from `index` on, or `None` if no seed has been drawn.
     pub(crate) fn first(&self, index: usize) -> Option<u64> {
         self.0.get().map(|first| first.wrapping_add(index as u64))
     }
 
-    /// So many commands are done: the one behind them has place 0 now.
+    /// Skips `done` commands, so that the next one has index 0.
     pub(crate) fn pass(&self, done: usize) {
         self.0.set(self.first(done));
     }
 }
 
-/// The seed of the command at a place, of those whose seeds follow from `first`.
+/// Returns the seed of the command at `index`, given the base `first`.
 pub(crate) fn seed_of(first: u64, index: usize) -> u64 {
     xxh3_64(&first.wrapping_add(index as u64).to_le_bytes())
 }

@@ -1,6 +1,5 @@
-//! Where commands are executed, as far as that matters to what they read. A standalone node reads
-//! what it has written; the leader of a shard also reads items that may yet be cancelled, and has
-//! to know which.
+//! Abstracts where commands are executed, as far as their reads are concerned. A standalone node reads what
+//! it has written. The leader of a shard also reads items that may still be cancelled, and must track which.
 
 use super::code::KnownCode;
 use crate::candidates::Candidates;
@@ -19,66 +18,64 @@ use kvorum_model::Label;
 use kvorum_sync::OpId;
 use parking_lot::Mutex;
 
-/// Whether requests are executed one by one or as one.
+/// Whether requests are executed individually or as a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Isolation {
-    /// Each request for itself: a read of one key needs no latch.
+    /// Each request is independent. A single-key read needs no latch.
     Each,
-    /// All as one: nothing that they touch may change meanwhile.
+    /// All requests are atomic. Nothing that they touch may change meanwhile.
     All,
 }
 
-/// What commands use wherever they are executed.
+/// The services that commands need on every execution path.
 #[derive(Clone, Copy)]
 pub(crate) struct Tools<'n> {
     pub(crate) limits: &'n Limits,
     pub(crate) code: &'n KnownCode,
     pub(crate) pubsub: &'n PubSub,
-    /// Also the dice that seeds are drawn with.
+    /// Also provides the random generator for seeds.
     pub(crate) cursors: &'n Mutex<Cursors>,
     pub(crate) accesses: &'n Accesses,
     pub(crate) namespaces: &'n Table,
     pub(crate) ranks: &'n Ranks,
     pub(crate) candidates: &'n Candidates,
     pub(crate) expired: &'n ExpiredKeys,
-    /// Whether the store's folder has the format that elements of expanded collections need.
+    /// Whether the data directory's format supports elements of expanded collections.
     pub(crate) takes_elements: bool,
 }
 
 /// The state in which all keys were read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AllSeen {
-    /// The snapshot's: nothing written later was seen.
+    /// The snapshot's sequence. No later write was seen.
     pub(crate) as_of: Sequence,
     /// The reply may be sent once this is durable.
     pub(crate) rests_on: Sequence,
     /// The latest expiry that hid a key.
     pub(crate) expired: Option<u64>,
-    /// Of a leader: the item that came next in the shard.
+    /// On a leader: the op id of the shard's next item at that time.
     pub(crate) next: Option<OpId>,
 }
 
-/// Something that a command has read. Its reply may be sent once that is certain.
+/// A read dependency of a command. The reply may be sent once it is final.
 pub(crate) enum Read<'s> {
     /// The newest entry of a key in its tree.
     Entry { version: u64, sequence: Sequence, is_value: bool },
-    /// That there is no entry of a key.
+    /// The absence of any entry for a key.
     NoEntry,
     /// The record of the request itself, which was executed before.
     Record { version: u64, sequence: Sequence },
-    /// A change of the same buffer, by its version; `None`: that the buffer has cleared the
-    /// namespace.
+    /// A change made by the same buffer, with its version, or `None` for a clear of the namespace.
     Own(Option<u64>),
-    /// That something is gone because it expired at this time.
+    /// The absence of something that expired at this time.
     Expired(u64),
     /// All keys.
     AllKeys(&'s AllSeen),
 }
 
-/// The trees that commands read, and what their replies rest on.
+/// Provides the trees that commands read, and tracks the dependencies of their replies.
 pub(crate) trait Site {
-    /// Set at the leader of a shard, where all keys are in it: the shard, and the item that comes
-    /// next.
+    /// On the leader of a shard, where all keys belong to that shard, returns the shard and its next op id.
     fn one_shard(&self) -> Option<(ShardId, OpId)>;
 
     /// The tree of a key; `None` if its namespace was never written to.
@@ -91,23 +88,23 @@ pub(crate) trait Site {
     /// latched.
     fn fetching(&self, namespace: NamespaceId, key: &[u8]) -> Option<&Fetching>;
 
-    /// Notes that the command's reply rests on something.
+    /// Records a dependency of the command's reply.
     fn rest_on(&self, read: Read<'_>);
 
-    /// The version that a write of the key gets. `rewritten_at`: that of its last write in the same
-    /// buffer.
+    /// Returns the version that a write of the key will get. `rewritten_at` is the version of its last write
+    /// in the same buffer.
     fn next_version(&self, namespace: NamespaceId, key: &[u8], rewritten_at: Option<u64>) -> u64;
 
-    /// The version up to which tombstones may never have come to the tree of a key.
+    /// Returns the version up to which the key's tree may never have received tombstones.
     fn without_tombstones(&self, namespace: NamespaceId, key: &[u8]) -> u64;
 
     /// Whether the command has read something that is in flight.
     fn label(&self) -> Label;
 
-    /// Whether a script may touch a key; `None`: all keys.
+    /// Returns whether a script may access a key, or all keys if `key` is `None`.
     fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool;
 
-    /// Whether the latches of more shards can be had, for a script that needs them.
+    /// Returns whether a script can get the latches of additional shards.
     fn can_hold_all(&self) -> bool;
 
     /// Whether no key has changed since all were read. The shards of the namespace are latched.

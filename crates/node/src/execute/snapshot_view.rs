@@ -1,4 +1,4 @@
-//! The state of the trees at one moment, for commands that are evaluated where waiting for the disk does no harm.
+//! A view of a snapshot, for commands that are evaluated on a thread that may block.
 
 use crate::local_store::LocalStore;
 use bytes::Bytes;
@@ -15,18 +15,19 @@ use std::cell::Cell;
 pub(crate) struct SnapshotView<'s> {
     local: &'s LocalStore,
     snapshot: &'s Snapshot,
-    /// That of a replica; `None`: the shard's.
+    /// A replica's tree, or `None` for the shard's tree.
     tree: Option<&'s Tree>,
     namespace: NamespaceId,
     now_ms: u64,
-    /// The last place in the log of what was read of keys.
+    /// The highest log sequence of the keys read.
     sequence: Cell<Sequence>,
     /// The latest expiry that has hidden something.
     expired: Cell<Option<u64>>,
 }
 
 impl<'s> SnapshotView<'s> {
-    /// `now_ms`: the time by which keys are expired. With a replica's tree it has the keys of that shard.
+    /// Creates a view that checks expiry against `now_ms`. With a replica's tree, it has only that shard's
+    /// keys.
     pub(crate) fn new(
         local: &'s LocalStore,
         (snapshot, tree): (&'s Snapshot, Option<&'s Tree>),
@@ -37,7 +38,8 @@ impl<'s> SnapshotView<'s> {
         SnapshotView { local, snapshot, tree, namespace, now_ms, sequence, expired }
     }
 
-    /// The last place in the log of what was read of keys: each write to a collection also writes its key.
+    /// Returns the highest log sequence of the keys read. This covers elements, because each write to a
+    /// collection also writes its key.
     pub(crate) fn sequence(&self) -> Sequence {
         self.sequence.get()
     }
@@ -59,7 +61,7 @@ impl<'s> SnapshotView<'s> {
         self.expired.set(self.expired.get().max(Some(gone_since)));
     }
 
-    /// Whether what was found of a key is there.
+    /// Returns whether an entry is a live value, and records its sequence and expiry.
     fn is_there(&self, sequence: Sequence, kind: FoundKind, expires_at: Option<u64>) -> bool {
         self.sequence.set(self.sequence.get().max(sequence));
         let gone = gone_since(expires_at, self.now_ms);
@@ -124,7 +126,7 @@ impl View for SnapshotView<'_> {
         shard_of(self.namespace, key).index
     }
 
-    /// It is not known yet: commands that return it are refused.
+    /// The version is not known yet. Commands that return it are refused.
     fn next_version(&self, _key: &[u8]) -> u64 {
         0
     }

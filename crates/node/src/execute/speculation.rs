@@ -28,17 +28,17 @@ use std::sync::atomic::Ordering::Relaxed;
 /// How long a script may run. A gateway node waits 5 seconds for it.
 const LONG_SCRIPT_MICROS_MAX: u64 = 3_000_000;
 
-/// How often a script is executed because its keys have changed meanwhile.
+/// The maximum number of speculative executions of a script whose keys keep changing.
 const SPECULATIONS_MAX: usize = 4;
 
-/// The same of one that reads all keys, which any write changes.
+/// The corresponding limit for a script that reads all keys, which any write invalidates.
 const SPECULATIONS_OF_ALL_KEYS_MAX: usize = 16;
 
-/// A script that takes longer than others can wait for its shards.
+/// A script that runs too long to hold the latches of its shards.
 #[derive(Debug)]
 pub(crate) struct LongScript {
     pub(super) namespace: NamespaceId,
-    /// Set if it can have no other shard.
+    /// Set if the script is confined to this shard.
     shard: Option<ShardId>,
     code: Code,
     keys: Vec<Vec<u8>>,
@@ -47,13 +47,13 @@ pub(crate) struct LongScript {
     rules: Option<Vec<u8>>,
     seed: u64,
     pub(super) now_ms: u64,
-    /// The item that came next when it was put off.
+    /// The op id of the shard's next item when the script was postponed.
     pub(super) next: Option<OpId>,
     /// Whether it has to read all keys.
     reads_all: bool,
 }
 
-/// The versions of the keys that a script has read; `None`: there was none.
+/// The versions of the keys that a script has read. `None` means that the key was absent.
 #[derive(Default)]
 struct Reads {
     versions: HashMap<Vec<u8>, Option<u64>, foldhash::fast::FixedState>,
@@ -62,7 +62,7 @@ struct Reads {
 
 /// The outcome of a script.
 pub(crate) struct Speculated {
-    /// The seed of the script: no other command has it.
+    /// The script's seed, which identifies it among the commands.
     seed: u64,
     /// Set if it has read all keys.
     all_keys: Option<AllSeen>,
@@ -86,7 +86,7 @@ impl LongScript {
         LongScript { namespace, shard, code, keys, args, read_only, rules, seed, now_ms, next, reads_all }
     }
 
-    /// Runs it. Blocks, for seconds.
+    /// Runs the script speculatively. May block for seconds.
     pub(crate) fn speculate(&self, local: &LocalStore) -> Speculated {
         let _turn = local.long_scripts.turn.lock();
         let kills = local.long_scripts.kills.load(Relaxed);
@@ -123,7 +123,7 @@ impl LongScript {
         };
         let [keys, args] =
             [&self.keys, &self.args].map(|words| words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-        // It was found already.
+        // The name is unused, because the code has already been resolved.
         let (name, rules) = (ScriptName::Text(&[]), self.rules.as_deref());
         let call = ScriptCall { name, keys: &keys, args: &args, read_only: self.read_only, rules };
         let bounds = Bounds {
@@ -155,7 +155,8 @@ impl LongScript {
 }
 
 impl LongScript {
-    /// As others are told of it. The command is put together again: who called a script by its digest sees its text no more than before.
+    /// Describes the script for other clients. The command is reconstructed with the digest, so that it does
+    /// not reveal the script's text.
     fn running(&self) -> RunningCode {
         let (name, is_function) = self.code.name();
         let command = match (is_function, self.read_only) {
@@ -177,7 +178,8 @@ impl Speculated {
         self.seed == seed
     }
 
-    /// The reply, if it counts still, and the effects with it. `None`: keys have changed.
+    /// Validates the outcome. If it still holds, adds its effects to `effects` and returns the reply. Returns
+    /// `None` if keys have changed.
     pub(super) fn validate(
         &self,
         surroundings: &Surroundings<'_>,
@@ -198,7 +200,7 @@ impl Speculated {
             match surroundings.view.meta(key) {
                 Ok(now) if now.as_ref().map(|now| now.version) == *seen => {}
                 Ok(_) => return Ok(None),
-                // The view notes all that it lacks, to be read together.
+                // Continue, so that the view collects all missing keys and they are read together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -214,7 +216,8 @@ impl Speculated {
     }
 }
 
-/// Whether a script may be executed speculatively, after so many times. `is_apart`: nothing that it could see is in no tree yet.
+/// Checks whether a script may be executed speculatively after `speculations` attempts. `is_apart` means that
+/// everything the script could read is already in the trees.
 pub(super) fn check_speculation(
     script: &LongScript,
     is_apart: bool,
@@ -233,7 +236,7 @@ pub(super) fn check_speculation(
     Err(ErrorReply::new("BUSY the keys of the script change faster than it runs: nothing was changed").into())
 }
 
-/// The state of the trees at one moment, with a note of what was read of it.
+/// A snapshot view that records which keys were read.
 struct Latest<'s> {
     script: &'s LongScript,
     state: SnapshotView<'s>,
@@ -241,11 +244,11 @@ struct Latest<'s> {
     reads: RefCell<Reads>,
 }
 
-/// The version of a key that was seen in two states: no key has it.
+/// The marker for a key that was seen in two states. It matches no real version.
 const TORN: Option<u64> = Some(u64::MAX);
 
 impl Reads {
-    /// Whether they are more than can be checked.
+    /// Returns whether there are too many reads to validate.
     fn are_many(&self, limits: &Limits) -> bool {
         self.versions.len() > LONG_SCRIPT_KEYS_MAX || self.key_bytes > limits.batch_bytes_max
     }

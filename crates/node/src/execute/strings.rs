@@ -1,21 +1,21 @@
-//! Where strings go that are read directly: into replies, or straight into a connection's output.
+//! The destinations of fast-path string reads: a list of replies, or a connection's output buffer.
 
 use kvorum_catalog::Commit;
 use kvorum_engine::{Cached, FoundKind, FoundVersion, Result, Tree, View};
 use kvorum_model::Reply;
 
-/// What takes the answers to reads of strings, one after the other.
+/// A sink for the results of consecutive string reads.
 pub(super) trait Strings {
-    /// Takes what a tree has of a key, if it is a value.
+    /// Looks up a key and appends its value, if it has one.
     fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>>;
 
-    /// Gives back what was taken last.
+    /// Removes the value that was appended last.
     fn give_back(&mut self);
 
-    /// There is no such key.
+    /// Appends the reply for a missing key.
     fn add_none(&mut self);
 
-    /// The length of the last answer's value.
+    /// Returns the length of the last reply's value.
     fn last_bytes(&self) -> u64;
 }
 
@@ -49,31 +49,31 @@ impl Strings for Vec<Reply> {
 /// How a protocol writes a string.
 #[derive(Debug, Clone, Copy)]
 pub struct StringForm {
-    /// Appends what belongs before a value of this length.
+    /// Appends the header for a value of the given length.
     pub begin: fn(&mut Vec<u8>, usize),
-    /// What belongs behind it.
+    /// The trailer after a value.
     pub end: &'static [u8],
-    /// Stands for a key that does not exist.
+    /// The reply for a key that does not exist.
     pub none: &'static [u8],
 }
 
-/// How far [`Node::read_strings`](crate::Node::read_strings) came.
+/// The result of [`Node::read_strings`](crate::Node::read_strings).
 #[must_use]
 #[derive(Default)]
 pub struct StringsRead {
-    /// Requests that were answered.
+    /// The number of requests served.
     pub answered: usize,
-    /// Keys among them that exist.
+    /// The number of their keys that exist.
     pub found: usize,
     /// As [`Progress::commit`](crate::Progress::commit).
     pub commit: Option<Commit>,
 }
 
-/// Answers in the form of a protocol.
+/// A sink that encodes replies into an output buffer.
 pub(super) struct Written<'b> {
     buffer: &'b mut Vec<u8>,
     form: &'b StringForm,
-    /// Where the last answer begins, and how long its value is.
+    /// The offset of the last reply, and the length of its value.
     last: (usize, u64),
     /// How many keys exist.
     pub(super) found: usize,

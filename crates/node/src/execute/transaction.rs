@@ -1,4 +1,4 @@
-//! Requests as one, unless a watched key has changed; and what `WATCH` notes of a key.
+//! Evaluates transactions and records the state of watched keys.
 
 use super::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
@@ -9,24 +9,24 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId};
 use kvorum_model::{ErrorReply, Reply, Stop};
 
-/// What a transaction came to.
+/// The outcome of a transaction.
 #[derive(Debug)]
 pub(crate) enum Transacted {
     /// Executed: a reply for each request.
     Done(Vec<Reply>),
     /// Not executed: a watched key has changed.
     Changed,
-    /// Surely not executed.
+    /// Certainly not executed.
     Refused(Error),
-    /// Not executed yet: the requests from this place on need something first.
+    /// Not executed yet: the request at this index needs something first.
     Blocked(usize, Needs),
 }
 
-/// A key with what it was when it was watched.
+/// A key with its state at the time of `WATCH`.
 pub(crate) type WatchedKey<'w> = (NamespaceId, &'w [u8], Watch);
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// Executes requests as one.
+    /// Executes requests atomically, unless a watched key has changed.
     pub(crate) fn transaction(&mut self, requests: &[Request<'r>], watched: &[WatchedKey<'_>]) -> Transacted {
         match self.remembered(requests) {
             Ok(None) => {}
@@ -41,7 +41,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         for (namespace, key, watch) in watched {
             match self.presence(*namespace, key) {
                 Ok(now) if watch.holds(now) => {}
-                // The answer may rest on an expiry.
+                // The outcome may depend on an expiry, whose time must be stored.
                 Ok(_) => return self.store(None, Transacted::Changed),
                 Err(Stop::Error(error)) => return Transacted::Refused(Error::Storage(without_code(&error))),
                 Err(Stop::WouldRead) => {
@@ -69,7 +69,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         self.store(record, Transacted::Done(replies))
     }
 
-    /// The outcome, once what it rests on is stored.
+    /// Stores the changes and returns `outcome`, or the reason why they could not be stored.
     fn store(&mut self, record: Option<(ShardId, IdempotencyRecord)>, outcome: Transacted) -> Transacted {
         let Err(error) = S::store(self, record) else { return outcome };
         match self.view.may_wait(&error) {
@@ -78,7 +78,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
     }
 
-    /// Watches keys; answers what they need first if they are not in memory.
+    /// Watches keys, or returns what must be read first if they are not in memory.
     pub(crate) fn watch(
         &mut self,
         namespace: NamespaceId,
@@ -87,7 +87,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let mut watches = Vec::with_capacity(keys.len());
         for key in keys {
             match self.presence(namespace, key) {
-                // What is noted of an absent key holds for the op id that its shard gives next.
+                // The watch of an absent key starts at the next op id of its shard.
                 Ok(now) => watches.push(Watch::begin(now, self.view.site.next_version(namespace, key, None))),
                 Err(Stop::Error(error)) => return Err(Error::Storage(without_code(&error))),
                 Err(Stop::WouldRead) => {
@@ -100,21 +100,20 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(Ok(watches))
     }
 
-    /// Whether a key is there, and if not, since when. Nothing may have been changed on top of the
-    /// trees.
+    /// Returns whether a key exists and, if not, since when. The overlay must have no changes.
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
         self.view.namespace = namespace;
         self.view.presence(key)
     }
 
     fn needs_versions(&mut self, keys: Vec<(NamespaceId, Vec<u8>)>) -> Needs {
-        // It names one of them.
+        // Discard the recorded need, which is one of `keys`.
         self.view.take_needs(None);
         Needs::Keys { keys, with_values: false }
     }
 }
 
-/// What an error says, without its code.
+/// Returns an error's message without its code.
 fn without_code(error: &ErrorReply) -> String {
     let text = error.text().strip_prefix("ERR ").unwrap_or(error.text());
     text.strip_prefix("storage: ").unwrap_or(text).to_owned()

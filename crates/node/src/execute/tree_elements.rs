@@ -13,23 +13,23 @@ pub(crate) struct WantedElements {
     /// The user key of their collection.
     pub(crate) owner: Vec<u8>,
     pub(crate) low: TreeKey,
-    /// The first key behind them; `None`: only `low` is wanted.
+    /// The exclusive upper bound, or `None` if only `low` is wanted.
     pub(crate) high: Option<TreeKey>,
     pub(crate) is_backward: bool,
     pub(crate) limit: usize,
 }
 
-/// A range of no more elements is read as a whole, unless that is over the limit.
+/// A range of at most this many elements is read in one piece, unless it exceeds the size limit.
 const SHORT_MAX: usize = 1_000;
 
 impl WantedElements {
-    /// Whether they may be so many that they are better read page by page. Not members by score: where many of these were popped, the range that is left
-    /// to be read begins behind them.
+    /// Returns whether the range may be large enough to read page by page. Excludes members by score: after
+    /// many pops, the remaining range starts after the popped members.
     pub(crate) fn are_many(&self) -> bool {
         self.high.is_some() && self.limit > SHORT_MAX && !is_by_score(&self.low)
     }
 
-    /// What they are in order of first.
+    /// Returns the collection's namespace and key, which are the primary sort key.
     pub(crate) fn collection(&self) -> (NamespaceId, &[u8]) {
         (self.namespace, &self.owner)
     }
@@ -45,7 +45,8 @@ impl WantedElements {
         WantedElements { namespace, owner, low: low.into(), high: Some(high.into()), is_backward, limit }
     }
 
-    /// Reads them. May wait for the disk. `goes_on` is told the bytes of each, and says whether to continue.
+    /// Reads the elements. May block on the disk. `goes_on` receives the size of each and returns whether to
+    /// continue.
     pub(crate) fn read(
         &self,
         tree: &Tree,
@@ -73,7 +74,7 @@ impl WantedElements {
     }
 }
 
-/// The way that a range runs.
+/// Returns the direction of a range.
 pub(super) fn direction(is_backward: bool) -> Direction {
     if is_backward { Direction::Backward } else { Direction::Forward }
 }
@@ -91,7 +92,7 @@ pub(crate) fn put_element(
     }
 }
 
-/// Adds a change of an element to what an item writes.
+/// Adds a change of an element to an item's write set.
 pub(crate) fn add_element(writes: &mut WriteSet, (key, change): (&[u8], &ElementChange<'_>)) {
     match &change.value {
         Some(value) => writes.put(key, value.as_slice(), Attributes::default()),

@@ -1,5 +1,5 @@
-//! What a command sees: the overlay of its buffer, over the newest state of the trees, over what
-//! was fetched for it from the disk.
+//! The view of a command: the overlay of its buffer, then the newest state of the trees, then the data
+//! prefetched from disk.
 
 use super::cache_miss::Needs;
 use super::overlay::{Overlay, Seen};
@@ -31,39 +31,40 @@ pub(crate) struct BufferView<'f, 'r, S> {
     pub(crate) site: S,
     pub(super) tools: Tools<'f>,
     pub(super) isolation: Isolation,
-    /// What the commands before it have changed.
+    /// The changes of the preceding commands.
     pub(super) overlay: Overlay<'r>,
     pub(super) fetched: &'f Fetched,
     pub(super) seeds: &'f Seeds,
-    /// Where its keys are.
+    /// The namespace of the command's keys.
     pub(super) namespace: NamespaceId,
     /// Its time, Unix milliseconds.
     pub(super) now_ms: u64,
     /// Whether it may write what it reads.
     pub(super) is_write: bool,
-    /// Its place among the requests.
+    /// The command's index among the requests.
     pub(super) index: usize,
     pub(super) lacks: RefCell<Lacks>,
-    /// New incarnations so far: together with the op id of its item, the number of one is unique.
+    /// The number of new incarnations so far. An incarnation's number and its item's op id together are
+    /// unique.
     pub(super) incarnations: Cell<u16>,
-    /// Deleted elements that were read across in ranges that are not by score.
+    /// The number of tombstones skipped in ranges that are not by score.
     pub(super) crossed: Cell<u64>,
     /// Whether commands of the same buffer follow.
     pub(super) goes_on: bool,
     pub(super) read_ahead: Cell<Option<ReadAhead>>,
 }
 
-/// What a command could not be evaluated without.
+/// The missing data that prevented a command from being evaluated.
 #[derive(Default)]
 pub(super) struct Lacks {
     keys: Vec<(NamespaceId, Vec<u8>)>,
     with_values: bool,
     elements: Vec<WantedElements>,
-    /// Something else than keys and elements.
+    /// A need other than keys and elements.
     other: Option<Needs>,
 }
 
-/// What a tree has of a key, with its value or without: the latter is often cheaper.
+/// A tree entry, with or without its value. Reading it without is often cheaper.
 trait Entry: Sized {
     const WITH_VALUE: bool;
     fn cached(tree: &Tree, key: &[u8], is_write: bool) -> kvorum_engine::Result<Cached<Option<Self>>>;
@@ -128,7 +129,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(found)
     }
 
-    /// The entry of a key that is there.
+    /// Returns the entry of a key if it is live.
     fn present<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
         let Some(found) = self.newest::<E>(key)? else { return Ok(None) };
         let FoundVersion { version, kind, expires_at, tag, .. } = found.version();
@@ -140,8 +141,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(Some((found, Meta { version, expires_at, tag })))
     }
 
-    /// What the buffer itself has made of a key, without one if it was deleted; `None`: nothing, so
-    /// the tree says it.
+    /// Returns the key's state in the overlay: `Some(None)` if it is gone, or `None` if the tree must be
+    /// read.
     fn own(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
         let change = match self.overlay.get(self.namespace, key) {
             Seen::Nothing => return None,
@@ -160,14 +161,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
-    /// Whether something with this expiry is gone; notes that the reply rests on it.
+    /// Returns whether `expires_at` has passed, and if so records the reply's dependency on it.
     fn is_expired(&self, expires_at: Option<u64>) -> bool {
         let Some(expires_at) = gone_since(expires_at, self.now_ms) else { return false };
         self.site.rest_on(Read::Expired(expires_at));
         true
     }
 
-    /// The same of an entry of a tree, which is counted.
+    /// Like `is_expired`, for a tree entry. Also counts the key as expired.
     fn has_expired(&self, key: &[u8], version: u64, expires_at: Option<u64>) -> bool {
         let has_expired = self.is_expired(expires_at);
         if has_expired {
@@ -176,7 +177,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         has_expired
     }
 
-    /// What was fetched of the key, if it is the newest still.
+    /// Returns the prefetched record of the key, if it is still the newest.
     fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
         let found = self.fetched.get(self.namespace, key, with_value)?;
         let fetching = || self.site.fetching(self.namespace, key);
@@ -202,8 +203,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Stop::WouldRead
     }
 
-    /// What was noted. A request needs all keys that it names: what it has not asked for yet is
-    /// read along.
+    /// Takes the recorded needs. All keys of the request are included, even those that it has not accessed
+    /// yet.
     pub(super) fn take_needs(&mut self, request: Option<&Request<'_>>) -> Needs {
         let Lacks { mut keys, with_values, elements, other } = std::mem::take(self.lacks.get_mut());
         if other.is_none() && !elements.is_empty() {
@@ -218,7 +219,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
-    /// What the trees say of a key.
+    /// Returns whether a key exists in the trees and, if not, since when.
     pub(super) fn presence(&self, key: &[u8]) -> Result<Presence, Stop> {
         let found = self.newest::<FoundVersion>(key)?;
         if let Some(found) = &found
@@ -227,13 +228,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         {
             return Ok(Presence::Version(found.version));
         }
-        // Asked after the key: before a tombstone goes it is known that it may.
+        // Read this after the key: the watermark rises before a tombstone is dropped.
         let dropped = self.site.tree(self.namespace, key).map_or(0, Tree::dropped_tombstones);
         let never_came = self.site.without_tombstones(self.namespace, key);
         Ok(Presence::AbsentSince(found.map_or(0, |found| found.version).max(dropped).max(never_came)))
     }
 
-    /// How long to wait before the store may take what it has refused.
+    /// Returns how long to wait before retrying a refused write, or `None` if it should not be retried.
     pub(super) fn may_wait(&self, error: &Error) -> Option<Duration> {
         match error {
             Error::Busy { retry_after } if self.fetched.waited < CAPACITY_WAIT_MAX => Some(*retry_after),
@@ -241,8 +242,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// Whether a script may touch a key, or all of them (`None`); if not, it gets more latches, or
-    /// an error.
+    /// Checks that a script may access a key, or all keys for `None`. If not, requests more latches or
+    /// returns an error.
     fn reaches(&self, key: Option<&[u8]>) -> Result<(), Stop> {
         if self.site.is_held(self.namespace, key) {
             return Ok(());
@@ -253,7 +254,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Err(key.map_or_else(concerns_all, script::elsewhere))
     }
 
-    /// Whether all keys are as a script has seen them; if so, its reply rests on them.
+    /// Returns whether the keyspace is unchanged since a script read it, and if so records the reply's
+    /// dependency.
     fn holds(&self, seen: &AllSeen) -> Result<bool, Stop> {
         self.reaches(None)?;
         let is_current = self.site.is_current(self.namespace, seen);
@@ -263,9 +265,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(is_current)
     }
 
-    /// Has a script executed speculatively, if that may help.
+    /// Requests the speculative execution of a script, if that can succeed.
     fn postpone(&self, script: LongScript) -> Stop {
-        // What a transaction has changed is in no tree yet.
+        // A transaction's changes are not in the trees yet.
         let is_apart = self.isolation == Isolation::Each || self.overlay.is_empty();
         match check_speculation(&script, is_apart, self.fetched.speculations) {
             Ok(()) => self.lacks(Needs::Script(Arc::new(script))),
@@ -389,7 +391,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        // Of other types the value is not needed, which may be long.
+        // Check the type first, to avoid reading a possibly large value of another type.
         let is_hash = |found: &FoundVersion| found.tag == TAG_HASH;
         if !self.is_due(key)? || !self.newest::<FoundVersion>(key)?.as_ref().is_some_and(is_hash) {
             return Ok(None);

@@ -5,15 +5,15 @@ use crate::local_store::LocalStore;
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::TreeKey;
 
-/// Members that are read of a window.
+/// The maximum number of members read from a window.
 pub(super) const READ_MEMBERS_MAX: usize = 2 * MEMBERS_MAX;
 
-/// A window that is not in memory, or has too many tombstones for a network thread. What a command waits for is usually worthless once another client
-/// has written to the collection: candidates are not.
+/// The scan of a window that is not in memory or has too many tombstones for a network thread. Unlike other
+/// prefetched data, its candidates stay useful after another client writes to the collection.
 #[derive(Debug)]
 pub(crate) struct WindowScan {
     pub(super) tree: Tree,
-    /// What the keys of the set's members begin with.
+    /// The key prefix of the set's members.
     pub(super) prefix: TreeKey,
     pub(super) low: TreeKey,
     pub(super) high: TreeKey,
@@ -21,13 +21,13 @@ pub(crate) struct WindowScan {
 }
 
 impl WindowScan {
-    /// Makes the members of the window candidates. Blocks.
+    /// Adds the members of the window to the candidates. Blocks.
     pub(crate) fn run(&self, local: &LocalStore) -> kvorum_catalog::Result<()> {
         let (range, mut keys) = (&self.low[..]..&self.high[..], Vec::new());
         for pair in self.tree.range(range, &View::newest(), Direction::Forward)?.take(READ_MEMBERS_MAX) {
             let (key, found) = pair?;
             if !found.value.is_empty() {
-                // A long name.
+                // The member has a long name, which is stored in its value.
                 return Ok(());
             }
             keys.push(TreeKey::from_slice(&key));

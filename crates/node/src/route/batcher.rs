@@ -1,6 +1,6 @@
-//! Batches the commands of all connections and nodes that are ready on a thread: those of one shard
-//! under one latch and in few items. Reads and writes are in batches of their own: reads need not
-//! wait for what is written at the same time.
+//! Batches the commands of all connections and nodes that are ready on a thread, so that those of one shard
+//! take the latch once and form few items. Reads and writes go into separate batches, so that reads do not
+//! wait for concurrent writes.
 
 use super::forward_batch::{ForwardBatch, Words};
 use super::forward_codec::{CommandOutcome, ForwardReply};
@@ -21,8 +21,8 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// Executes commands at this node's own members, together with what else is ready on this thread. `None` if the node ends meanwhile. `from`: the node that
-/// their connection is at.
+/// Executes commands on this node's replicas, together with whatever else is ready on this thread. `from` is
+/// the gateway node of their connection. Returns `None` if the node shuts down meanwhile.
 pub(super) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> Option<Answers> {
     let (answers, done) = oneshot::channel();
     let until = now().after_micros(u64::from(asks.timeout_ms).saturating_mul(1000));
@@ -30,7 +30,7 @@ pub(super) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> O
     {
         let mut stripe = node.inner.batcher.stripes.get(at)?.lock();
         stripe.waiting.push(Waiting { from, asks, until, answers });
-        // One that will not run any more was on a runtime that has ended.
+        // A finished executor that is still registered belonged to a runtime that has shut down.
         if stripe.executor.as_ref().is_none_or(JoinHandle::is_finished) {
             stripe.executor = Some(tokio::spawn(execute_all(node.clone(), at)));
         }
@@ -77,13 +77,13 @@ async fn execute_all(node: Node, at: usize) {
     poll_fn(|context| cluster.with_outbound_data(|| poll_all(context, &mut running, &mut replies))).await;
 }
 
-/// What is answered: whose asks, which part of them, and how.
+/// Replies, each with the index of its batch and of the part within that batch.
 type Answered = Vec<(usize, usize, ForwardReply)>;
 
-/// What has begun and is not done. With the answers comes for how many microseconds they waited for the disk.
+/// The groups in progress. Each yields its replies and the microseconds spent waiting for the disk.
 type Running<'w> = Vec<Option<Boxed<'w, (Answered, u64)>>>;
 
-/// Continues with all that are not done, and hands out the replies.
+/// Polls all unfinished groups and delivers their replies.
 fn poll_all(context: &mut Context<'_>, running: &mut Running<'_>, replies: &mut [Replies]) -> Poll<()> {
     let mut done = Poll::Ready(());
     for index in running {
@@ -108,8 +108,8 @@ fn hand_out(answered: Answered, read_micros: u64, replies: &mut [Replies]) {
     }
 }
 
-/// Begins with a group. A connection whose command needs the disk continues by itself: the others
-/// of the group don't wait for it.
+/// Starts executing a group. A connection whose command needs the disk is split off, so that the rest of the
+/// group does not wait for it.
 fn begin<'w>(
     here: LeaderExecutor<'w>,
     mut group: Group<'w>,
@@ -133,7 +133,7 @@ fn begin<'w>(
         running.push(Some(Box::pin(async move {
             let (last, mut said) = here.settled(rounds).await;
             let of_stuck = said.split_off(before.commands.len().min(said.len()));
-            // The one that waits for it goes with the node.
+            // The receiver is gone only if the node is shutting down.
             let _ = tell.send((last, of_stuck));
             (before.told(ForwardReply::CommandOutcome { last, all: said }), 0)
         })));
@@ -142,7 +142,7 @@ fn begin<'w>(
     }
 }
 
-/// As [`finish`] where nothing waits for the disk, with a future of a fraction of the size.
+/// Like [`finish`] when nothing waits for the disk, but with a much smaller future.
 async fn settle<'w>(here: LeaderExecutor<'w>, group: Group<'w>, rounds: Rounds) -> (Answered, u64) {
     let (last, mut all) = here.settled(rounds).await;
     all.resize(group.commands.len(), CommandOutcome::Again);
@@ -157,8 +157,8 @@ async fn finish<'w>(here: LeaderExecutor<'w>, group: Group<'w>, begun: Begun) ->
     (group.told(answer), read_micros)
 }
 
-/// Executes the commands of one connection from the one on that waits for the disk, `first`. The
-/// replies of those before come from their own execution.
+/// Executes one connection's commands from index `first`, which waits for the disk. The outcomes of the
+/// earlier commands arrive through `told`.
 async fn go_on<'w>(
     here: LeaderExecutor<'w>,
     stuck: Group<'w>,
@@ -170,7 +170,7 @@ async fn go_on<'w>(
     let done = here.finish(list, begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;
-    // As many as there are, unless there is no answer: then the outcome is unknown.
+    // If the earlier outcomes never arrived, they are unknown.
     all.resize(first, CommandOutcome::Unknown);
     match done {
         Err(not) if first == 0 => return (stuck.told(not.answer(stuck.commands.len())), 0),
@@ -189,7 +189,7 @@ struct Group<'w> {
     shard: ShardId,
     namespace: NamespaceId,
     writes: bool,
-    /// A follower's word for all that is read.
+    /// A follower's confirmation of the leader's epoch, valid for all reads in the group.
     confirmation: Option<Confirmation>,
     until: Moment,
     commands: Vec<Command<'w>>,
@@ -198,13 +198,13 @@ struct Group<'w> {
 
 /// A part of a group.
 struct PartOf {
-    /// Whose it is, and which of its parts.
+    /// The index of the batch, and of the part within it.
     asks: usize,
     part: usize,
     commands: usize,
 }
 
-/// Answers as far as they are known, and the callers that wait for them.
+/// The replies to one batch so far, and the channel to the waiting caller.
 struct Replies {
     answers: Vec<Option<ForwardReply>>,
     missing: usize,
@@ -237,17 +237,17 @@ impl Replies {
     }
 }
 
-/// A group around the part whose command waits for the disk.
+/// A group split around the part whose command waits for the disk.
 struct Cut<'w> {
     before: Group<'w>,
     stuck: Group<'w>,
-    /// Which of its commands waits.
+    /// The index of the waiting command within `stuck`.
     first: usize,
     behind: Group<'w>,
 }
 
 impl<'w> Group<'w> {
-    /// Behind which command the part ends that the one at a place belongs to.
+    /// Returns the exclusive end index of the part that contains command `at`.
     fn end_of(&self, at: usize) -> usize {
         let mut end = 0;
         let ends = self.parts.iter().map(|part| {
@@ -257,7 +257,7 @@ impl<'w> Group<'w> {
         ends.into_iter().find(|end| *end > at).unwrap_or(self.commands.len())
     }
 
-    /// Cuts out the part that the command at a place belongs to.
+    /// Splits the group around the part that contains command `at`.
     fn cut(mut self, at: usize) -> Cut<'w> {
         let end = self.end_of(at);
         let behind = self.split_off(end);
@@ -266,7 +266,7 @@ impl<'w> Group<'w> {
         Cut { before: self, first: at - start, stuck, behind }
     }
 
-    /// The parts from a command on.
+    /// Splits off the parts from command `from` on.
     fn split_off(&mut self, from: usize) -> Group<'w> {
         let Group { shard, namespace, writes, confirmation, until, .. } = *self;
         let mut start = 0;
@@ -279,7 +279,7 @@ impl<'w> Group<'w> {
         Group { shard, namespace, writes, confirmation, until, commands, parts }
     }
 
-    /// What is answered to each part, of the answer to all of them.
+    /// Splits the reply for the whole group into a reply per part.
     fn told(&self, answer: ForwardReply) -> Answered {
         let (last, mut all) = match answer {
             ForwardReply::CommandOutcome { last, all } => {
@@ -297,8 +297,8 @@ impl<'w> Group<'w> {
     }
 }
 
-/// Puts together what is for one shard: reads first, so that they don't see what is written in this turn and need not wait for it. Reads for which a follower
-/// has given its word are apart from those that need a quorum round.
+/// Groups commands by shard. Reads come first, so that they neither see nor wait for the writes of this turn.
+/// Reads with a follower's confirmation are kept apart from those that need a quorum round.
 fn grouped<'w>(
     node: &Node,
     asks: &'w [(StoreId, ForwardBatch, Moment)],
@@ -347,7 +347,7 @@ fn grouped<'w>(
     groups
 }
 
-/// The strong namespace of a shard that may be here, or what to answer for all others.
+/// Returns the strong namespace of a shard, or the reply for a shard that is unknown or not strong.
 pub(super) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
     let kept = node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped());
     let kept = kept.ok_or(ForwardReply::NotHere(None))?;

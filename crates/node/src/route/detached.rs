@@ -1,4 +1,4 @@
-//! Routers for work whose waits and lost answers no connection asks for.
+//! Routers for work that has no session to report wait times and lost replies to.
 
 use super::router::Router;
 use crate::node::Node;
@@ -7,7 +7,7 @@ use crate::waits::Waits;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// What such a router notes: it is dropped with the work.
+/// The bookkeeping of such a router, which is discarded with the work.
 #[derive(Default)]
 pub(super) struct Detached {
     lost_answer: AtomicBool,

@@ -1,4 +1,4 @@
-//! The node of a cluster as connections see it.
+//! The entry points through which connections execute commands on a cluster.
 
 use super::detached::Detached;
 use super::forward_codec::{CommandOutcome, ForwardReply, Work};
@@ -27,27 +27,27 @@ use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// What a transaction came to.
+/// The outcome of a transaction.
 #[derive(Debug)]
 pub enum Served {
     /// Executed: a reply for each request.
     Done(Vec<Reply>),
     /// Not executed: a watched key has changed.
     Changed,
-    /// The error in place of all replies.
+    /// An error that replaces all replies.
     Error(ErrorReply),
 }
 
 impl Node {
-    /// Whether the node is one of a cluster. Then it may have to execute by [`serve`](Node::serve)
-    /// and its like: what it does alone it says.
+    /// Returns whether the node belongs to a cluster. If so, requests may have to go through
+    /// [`serve`](Node::serve) and related methods. The standalone methods report when that is the case.
     pub fn is_clustered(&self) -> bool {
         self.inner.cluster.get().is_some()
     }
 
-    /// Executes requests, in the order of their replies, wherever the keys are, and waits until the
-    /// replies may be sent. Answers one at least; fewer than there are requests if they are long
-    /// together: then it is to be called again with the others, when these have been sent.
+    /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
+    /// Returns at least one reply, but fewer than there are requests if the replies are large. In that case,
+    /// send them and call again with the remaining requests.
     pub async fn serve(&self, session: &mut Session, requests: &[Request<'_>]) -> Vec<Reply> {
         let Some(cluster) = self.inner.cluster.get() else {
             let mut replies = Vec::with_capacity(requests.len());
@@ -62,14 +62,14 @@ impl Node {
         self.serve_bound(cluster, session, &requests).await
     }
 
-    /// Serves requests, scripts with the rules that bind them.
+    /// Serves requests, attaching the session's access rules to scripts.
     fn serve_bound<'s>(
         &'s self,
         cluster: &'s Arc<Cluster>,
         session: &'s mut Session,
         requests: &'s [Request<'s>],
     ) -> Boxed<'s, Vec<Reply>> {
-        // Its future is large: the compiler need not embed it in that of the caller.
+        // Box the large future, so that it is not embedded in the caller's.
         if session.rules.is_none() {
             return Box::pin(self.serve_clustered(cluster, session, requests));
         }
@@ -81,7 +81,8 @@ impl Node {
         })
     }
 
-    /// The rare ways are boxed: this future is made for every buffer, and is as large as its largest way.
+    /// Serves requests on a cluster. Rare paths are boxed, because this future is created for every buffer
+    /// and is as large as its largest path.
     async fn serve_clustered(
         &self,
         cluster: &Arc<Cluster>,
@@ -110,7 +111,7 @@ impl Node {
                 replies.push(dropped(&self.inner, first.namespace).reply());
                 continue;
             }
-            // It is the numbered namespaces that it empties, wherever it is sent.
+            // `FLUSHALL` empties the numbered namespaces, regardless of the selected one.
             let is_for_all = matches!(first.spec.run, Run::Keyspace(Keyspace::FlushAll));
             let namespace = if is_for_all { self.current(NamespaceId::ZERO) } else { first.namespace };
             match router.way(namespace).await {
@@ -140,8 +141,8 @@ impl Node {
                 }
                 continue;
             }
-            // Those of one kind that follow each other: commands over all keys see what came
-            // before.
+            // Take the run of consecutive requests of the same kind. Keyspace commands end it, so that they
+            // see the earlier writes.
             let mode = first.namespace.mode();
             let is_alike = |request: &&Request<'_>| {
                 request.namespace.mode() == mode
@@ -157,7 +158,7 @@ impl Node {
         }
     }
 
-    /// A command over all keys.
+    /// Serves a keyspace command.
     async fn serve_all_keys(
         &self,
         router: &Router<'_>,
@@ -165,7 +166,7 @@ impl Node {
         kind: Keyspace,
         request: &Request<'_>,
     ) -> Reply {
-        // Boxed: one future within the other would be deeper than compilers like.
+        // Boxed to keep the nesting of futures within the compiler's limits.
         let all: Boxed<'_, Reply> = if request.namespace.mode() == Mode::Strong || request.spec.is_write() {
             Box::pin(router.keyspace(kind, request, &mut session.written))
         } else {
@@ -175,7 +176,7 @@ impl Node {
         all.await
     }
 
-    /// Requests in strong namespaces, each at the shards of its keys.
+    /// Serves requests in strong namespaces, each on the shards of its keys.
     async fn serve_keys(
         &self,
         router: &Router<'_>,
@@ -194,8 +195,8 @@ impl Node {
         replies
     }
 
-    /// A request over several shards that this node keeps alone: as one; `None` if others keep some
-    /// of them, too.
+    /// Atomically serves a request over several shards whose only replica is on this node. Returns `None` if
+    /// other nodes have replicas of them.
     async fn serve_spanning(
         &self,
         router: &Router<'_>,
@@ -203,7 +204,7 @@ impl Node {
         request: &Request<'_>,
     ) -> Option<Reply> {
         let requests = std::slice::from_ref(request);
-        // The id is for the next one that writes.
+        // The idempotency key is reserved for the next write.
         let kept = session.request_id.take_if(|_| !request.spec.is_write());
         let databases = self.inner.namespaces.databases();
         let shards = shards_of(databases, requests, &Watched::new());
@@ -212,12 +213,12 @@ impl Node {
         match served? {
             Served::Done(replies) => replies.into_iter().next(),
             Served::Error(error) => Some(Reply::Error(error)),
-            // Nothing is watched.
+            // Cannot happen: no key is watched.
             Served::Changed => None,
         }
     }
 
-    /// Requests in available namespaces, at the replicas of their keys.
+    /// Serves requests in available namespaces on the replicas of their keys.
     async fn serve_available(
         &self,
         cluster: &Cluster,
@@ -235,7 +236,7 @@ impl Node {
         replies
     }
 
-    /// Whether a namespace is there still.
+    /// Returns whether a namespace still exists.
     fn has(&self, namespace: NamespaceId) -> bool {
         self.inner.namespaces.get(namespace.id()).is_some_and(|kept| !kept.is_dropped())
     }
@@ -272,7 +273,7 @@ impl Node {
         }
     }
 
-    /// A transaction that this node keeps everything of alone; `None` if it does not.
+    /// Serves a transaction in standalone mode, or returns `None` if it cannot run in that mode.
     async fn serve_transaction_alone(
         &self,
         session: &mut Session,
@@ -290,8 +291,7 @@ impl Node {
         }
     }
 
-    /// Executes requests as one, on the shard that has all their keys, unless a watched key has
-    /// changed.
+    /// Executes requests atomically on the shard that has all their keys, unless a watched key has changed.
     pub async fn serve_transaction(
         &self,
         session: &mut Session,
@@ -325,8 +325,7 @@ impl Node {
         let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
         let router =
             Router { node: self, cluster, own_shards: session.own_shards, lost_answer: &lost, waits: &waits };
-        // What a scan in a transaction would answer holds in no larger cluster: it is refused in a
-        // small one as well.
+        // `SCAN` in a transaction cannot work in a larger cluster, so it is refused in a small one as well.
         while !has_scan(requests) {
             if let Some(served) = self.serve_transaction_alone(session, requests, watched).await {
                 return served;
@@ -377,10 +376,10 @@ impl Node {
         }
     }
 
-    /// Adds `keys` to `watched` as they are now.
+    /// Adds `keys` to `watched` with their current state.
     ///
     /// # Errors
-    /// If a shard can't be asked, or too many keys are watched.
+    /// Fails if a shard cannot be reached or too many keys are watched.
     pub async fn serve_watch(
         &self,
         namespace: NamespaceId,
@@ -475,7 +474,8 @@ fn answered_by_words(requests: &[Request<'_>]) -> Served {
     Served::Done(requests.iter().map(without_key).collect())
 }
 
-/// The replies to the commands of a transaction, from the one that the leader has sent. Its messages stay behind the last command.
+/// Unpacks the leader's reply to a transaction into a reply per command. Its pub/sub messages are attached to
+/// the last one.
 fn transacted(mut reply: Reply, commands: usize) -> Served {
     let mut messages = Vec::new();
     if matches!(reply, Reply::Publishing(_)) {

@@ -1,4 +1,4 @@
-//! The first try of a buffer's parts: all that one node leads is asked of it at once.
+//! The first attempt at a buffer's parts: all parts that one node leads are sent to it in a single request.
 
 use super::batcher;
 use super::forward_batch::{self, ForwardBatch};
@@ -16,13 +16,13 @@ use kvorum_transport::{CallError, Channel};
 use smallvec::SmallVec;
 use std::time::Duration;
 
-/// A node, and which parts are for it.
+/// A node and the indexes of its parts.
 type Asked = (StoreId, SmallVec<[usize; 8]>);
 
 impl Router<'_> {
-    /// Sends the parts to the leaders of their shards, each once. Answers the outcome of each part;
-    /// nothing at all where parts are to be tried one by one, because the leader is unknown, a
-    /// request has an idempotency key, or other replicas than leaders may answer.
+    /// Sends each part once to the leader of its shard and returns the outcomes. Returns an empty list if the
+    /// parts must be tried individually, because a leader is unknown, a request has an idempotency key, or
+    /// followers may serve reads.
     pub(super) async fn first_answers(
         &self,
         parts: &[Part<'_>],
@@ -66,7 +66,7 @@ impl Router<'_> {
         }
     }
 
-    /// The body that asks a node for these parts, with this node's word for what they read.
+    /// Encodes the request for these parts, with this node's epoch confirmation for their reads.
     fn encode_for<'p, 'r: 'p>(
         &self,
         to: StoreId,
@@ -106,7 +106,7 @@ impl Router<'_> {
     }
 
     async fn execute_here(&self, asked: ForwardBatch) -> Result<Vec<ForwardReply>, Setback> {
-        // A node that ends does not know what became of it.
+        // If the node is shutting down, the outcome is unknown.
         let answers = batcher::execute(self.node, self.cluster.me, asked).await.ok_or(Setback::Lost)?;
         if let Some(executed_at) = answers.executed_at {
             self.waits.committed(executed_at, answers.read_micros);
@@ -122,12 +122,12 @@ impl Router<'_> {
         body: Bytes,
     ) -> Result<Vec<ForwardReply>, Setback> {
         if body.len() > ASK_BYTES_MAX {
-            // Part by part they find their places.
+            // The parts fit when they are retried individually.
             return Err(Setback::NotSent);
         }
         let first = places.first().and_then(|index| parts.get(*index));
         let lane = first.map_or(Lane::Data(0), |part| with_data(part.shard));
-        // The answer to what is given up there has to come back, too.
+        // Allow extra time for the reply to a request that times out on the other node.
         let within = ANSWER_WITHIN + Duration::from_millis(250);
         let begun = now();
         let called = self.cluster.transport.call(to, lane, Channel::Forward, body, within).await;
@@ -146,7 +146,7 @@ impl Router<'_> {
     }
 }
 
-/// Whether a part is answered, all of it.
+/// Returns whether every command of a part has a final outcome.
 pub(super) fn is_whole(part: &Part<'_>, all: &[CommandOutcome]) -> bool {
     all.len() == part.pieces.len() && !all.contains(&CommandOutcome::Again)
 }

@@ -1,4 +1,4 @@
-//! The folders of a namespace, wherever its shards are.
+//! Folder listings of a namespace, across the nodes that have its shards.
 
 use super::detached::Detached;
 use super::forward_codec::{CommandOutcome, ForwardReply, Work};
@@ -18,10 +18,11 @@ use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeSet;
 
 impl Node {
-    /// Lists the keys of a namespace as folders, in the order of the keys over all shards. Waits until what it tells is durable.
+    /// Lists the keys of a namespace as folders, in key order across all shards. Waits until the listed state
+    /// is durable.
     ///
     /// # Errors
-    /// As of a command that reads.
+    /// Fails like a read command.
     pub async fn folders(
         &self,
         namespace: NamespaceId,
@@ -33,7 +34,7 @@ impl Node {
         let map = cluster.control.map();
         let is_unused = map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active);
         if is_unused && namespace.mode() == Mode::Strong {
-            // It has no shards yet, and looking at it is no reason to make them.
+            // The namespace has no shards yet, and a listing should not create them.
             return Ok(FolderPage::default());
         }
         let detached = Detached::default();
@@ -56,7 +57,7 @@ impl Node {
         }
     }
 
-    /// Of a namespace that this node keeps alone.
+    /// Lists a namespace in standalone mode.
     async fn own_folders(
         &self,
         namespace: NamespaceId,
@@ -73,7 +74,7 @@ impl Node {
         Ok(page)
     }
 
-    /// The page, and what must be durable before it is told. Blocks.
+    /// Returns the page, and the sequence that must be durable before it is sent. Blocks.
     fn read_folders(
         &self,
         namespace: NamespaceId,

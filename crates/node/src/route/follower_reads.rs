@@ -1,5 +1,5 @@
-//! Reads that this node's member answers though it does not lead: fresh ones, for which the leader says from memory what has changed, and stale
-//! ones.
+//! Reads served by a follower on this node: linearizable reads, for which the leader reports from memory
+//! which keys have changed, and stale reads.
 
 use super::forward_codec::{CommandOutcome, ForwardReply};
 use super::leader_executor::LeaderExecutor;
@@ -19,7 +19,7 @@ use kvorum_sync::{KeyHash, KeyState, OpId, ReadScope, ShortList};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Older than this, a stale read goes to the leader, in milliseconds.
+/// The maximum age of a stale read, in milliseconds. If the replica is older, the read goes to the leader.
 pub const STALE_AGE_MAX_MS: u64 = 10_000;
 
 /// A replica's view of the shard: everything final at its applied index, and what the leader knows
@@ -28,23 +28,24 @@ pub const STALE_AGE_MAX_MS: u64 = 10_000;
 struct Sight {
     tree: Tree,
     checkpoint: OpId,
-    /// The shard's time there, Unix milliseconds.
+    /// The shard's time at the applied index, in Unix milliseconds.
     time_ms: u64,
     keys: Vec<KeyHash>,
     states: ShortList<KeyState>,
-    /// Set if it answers though what it sees may be old: by how many milliseconds at most.
+    /// For a stale read, an upper bound on its age in milliseconds.
     stale: Option<u64>,
     labelled: bool,
     reply_bytes_max: u64,
-    /// What the random choices of the commands follow from.
+    /// The base of the commands' random seeds.
     first_seed: u64,
 }
 
-/// Why a read is for the leader after all.
+/// Signals that the leader must serve the read.
 struct AtLeader;
 
 impl LeaderExecutor<'_> {
-    /// Executes commands that only read; `None` if the leader must. The age of stale reads raises `age_ms`.
+    /// Executes read-only commands, or returns `None` if the leader must. Raises `age_ms` to the age of stale
+    /// reads.
     pub(super) async fn read_here(
         &self,
         list: &[Command<'_>],
@@ -68,14 +69,14 @@ impl LeaderExecutor<'_> {
             bytes += reply.value_bytes();
             all.push(CommandOutcome::Reply(reply));
         }
-        // Those behind long replies are asked for again.
+        // The commands after large replies are retried.
         all.resize(list.len(), CommandOutcome::Again);
         age_ms.fetch_max(sight.stale.unwrap_or(0), Relaxed);
         Some(ForwardReply::CommandOutcome { last: 0, all })
     }
 
-    /// The time by which a replica judges expiry: the shard's at its applied index, unless that is
-    /// of a wrong clock.
+    /// Returns the time against which a replica checks expiry: the shard's time at the applied index, capped
+    /// at this node's time in case it came from a wrong clock.
     fn time_of(&self, replica: &ShardReplica) -> u64 {
         replica.applied().time.min(self.node.inner.time.now())
     }
@@ -145,7 +146,7 @@ impl Sight {
         if view.lost.get() { Err(AtLeader) } else { Ok(reply) }
     }
 
-    /// On a thread that may wait for the disk; `None` if the leader must answer.
+    /// Evaluates a command on a thread that may block. Returns `None` if the leader must serve it.
     async fn evaluate_uncached(
         &self,
         spec: &'static CommandSpec,
@@ -165,7 +166,7 @@ impl Sight {
         }
     }
 
-    /// What the leader knows of a key.
+    /// Returns the state that the leader reported for a key.
     fn state(&self, key: &[u8]) -> Option<KeyState> {
         let hash = with_user_key(key, key_hash);
         let index = self.keys.iter().position(|known| *known == hash)?;
@@ -226,14 +227,14 @@ impl View for SightView<'_> {
             || has_due_times)
             && sight.stale.is_none()
         {
-            // The leader's time may have passed it.
+            // The key or a field may have expired by the leader's time.
             return Err(self.lose());
         }
         let (version, value, expires_at, tag) = (found.version, found.value, found.expires_at, found.tag);
         Ok(Some(Record { version, value, expires_at, tag }))
     }
 
-    /// Which items below the version of the metadata entry are final, only the leader knows.
+    /// Only the leader knows which items below the metadata entry's version are final.
     fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         Err(self.lose())
     }
@@ -259,7 +260,7 @@ impl View for SightView<'_> {
     }
 
     fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
-        // The leader executes most of them.
+        // The leader executes most accesses, so only its count is meaningful.
         Err(self.lose())
     }
 }

@@ -1,4 +1,4 @@
-//! Commands for several shards in one body on the `Forward` channel: what one connection wants of one node.
+//! Commands for several shards in one body on the `Forward` channel: one connection's batch for one node.
 //!
 //! ```text
 //! asks    := version 2 or 4 (1) · timeout in ms (4) · parts to the end
@@ -6,8 +6,8 @@
 //! answers := answers of the parts, in their order, to the end
 //! ```
 //!
-//! The epoch is the one that the asking node's own replica follows; 0: none, or nothing is read. With this word of a follower the leader needs no quorum round
-//! for what it reads.
+//! The epoch is the one that the sending node's replica follows, or 0 if there is none or nothing is read.
+//! With this confirmation from a follower, the leader needs no quorum round for the reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use super::partial_replies::said_bytes;
@@ -21,38 +21,39 @@ use kvorum_sync::Epoch;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// The version of these bodies without epochs; version 1 are asks of one shard, version 3 lists of subscriptions.
+/// The body version without epochs. Version 1 is used for single-shard requests, version 3 for subscription
+/// lists.
 const WITHOUT_EPOCHS: u8 = 2;
 
 /// The version with epochs.
 const WITH_EPOCHS: u8 = 4;
 
-/// The version of the protocol between nodes that knows epochs in these bodies.
+/// The first peer protocol version that supports epochs in these bodies.
 pub(super) const EPOCHS_SINCE: u16 = 3;
 
-/// Whether a body asks for commands of several shards.
+/// Returns whether a body is a batch of commands for several shards.
 pub(super) fn is_batch(body: &[u8]) -> bool {
     matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS)))
 }
 
-/// The words of a batch. Here and in [`ForwardBatch`], one short command needs no memory of its own.
+/// The words of a batch. Here and in [`ForwardBatch`], one short command needs no heap allocation.
 pub(super) type Words<'b> = SmallVec<[&'b [u8]; 3]>;
 
-/// What a command takes beside its words, about.
+/// The approximate overhead per command, in bytes.
 const COMMAND_BYTES: usize = 28;
 
-/// What is asked of some shards of one node. It keeps the bytes in which it came.
+/// A batch of commands for some shards of one node. It keeps the body that it was decoded from.
 #[derive(Debug)]
 pub(crate) struct ForwardBatch {
     body: Bytes,
     /// How long the caller will wait, in milliseconds.
     pub(super) timeout_ms: u32,
     pub(super) parts: SmallVec<[Asked; 1]>,
-    /// For each command, behind which word it ends.
+    /// The exclusive end index in `words` of each command.
     ends: SmallVec<[usize; 2]>,
-    /// Where words lie in the body.
+    /// The byte range of each word in the body.
     words: SmallVec<[Range<usize>; 3]>,
-    /// For each command its entry in the command table, if this node has found it already; else empty.
+    /// The command table entry of each command, if this node has already resolved them. Otherwise empty.
     specs: SmallVec<[&'static CommandSpec; 2]>,
 }
 
@@ -60,12 +61,12 @@ pub(crate) struct ForwardBatch {
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(super) shard: ShardId,
-    /// The epoch that the asking node's replica follows, if it gives its word for reads.
+    /// The epoch that the sending node's replica follows, if it confirms one for reads.
     pub(super) epoch: Option<Epoch>,
     commands: Range<usize>,
 }
 
-/// What these parts of a buffer ask of their own node: without a message that would have to be read again.
+/// Builds a batch for the local node from these parts, without encoding and decoding a message.
 pub(super) fn for_own_node<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: &(impl Iterator<Item = &'p Part<'r>> + Clone),
@@ -94,8 +95,8 @@ pub(super) fn for_own_node<'p, 'r: 'p>(
     ForwardBatch { body: body.freeze(), timeout_ms, parts: asked, ends, words, specs }
 }
 
-/// The body that asks for these parts of a buffer. `epoch_of`: for each part the epoch that this node gives its word for; `None` for a node that does not know
-/// epochs.
+/// Encodes a batch of these parts. `epoch_of` returns the epoch that this node confirms for a part, and is
+/// `None` if the recipient does not support epochs.
 pub(super) fn encode<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: impl Iterator<Item = &'p Part<'r>> + Clone,
@@ -125,7 +126,7 @@ pub(super) fn encode<'p, 'r: 'p>(
     to.freeze()
 }
 
-/// Reads what is asked.
+/// Decodes a batch.
 pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, Bad> {
     let mut from = Reader::new(body.clone());
     let has_epochs = match from.byte()? {
@@ -159,19 +160,19 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, Bad> {
 }
 
 impl ForwardBatch {
-    /// All words, one command's behind the other's.
+    /// Returns the words of all commands, concatenated.
     pub(super) fn words(&self) -> Words<'_> {
         self.words.iter().map(|word| self.body.get(word.clone()).unwrap_or_default()).collect()
     }
 
-    /// Of each part whether it has a command that writes.
+    /// Returns, for each part, whether it contains a write.
     pub(super) fn writes(&self) -> Vec<bool> {
         let writes = |words: &[&[u8]]| resolve_forwarded(Args::new(words)).is_ok_and(CommandSpec::is_write);
         let words = self.words();
         self.parts.iter().map(|part| self.commands(part, &words).any(writes)).collect()
     }
 
-    /// The commands of a part, of what [`ForwardBatch::words`] answered.
+    /// Returns the resolved commands of a part. `words` is the result of [`ForwardBatch::words`].
     pub(super) fn resolved<'w>(
         &self,
         part: &Asked,
@@ -186,7 +187,7 @@ impl ForwardBatch {
         self.commands(part, words).map(resolved).collect()
     }
 
-    /// The answers of a node that can't know the outcome of the commands any more.
+    /// Returns the replies for a node that can no longer learn the outcome of the commands.
     pub(super) fn lost(&self) -> Vec<ForwardReply> {
         let lost = |(part, writes): (&Asked, bool)| {
             let said = if writes { CommandOutcome::Unknown } else { CommandOutcome::Again };
@@ -195,7 +196,7 @@ impl ForwardBatch {
         self.parts.iter().zip(self.writes()).map(lost).collect()
     }
 
-    /// The words of each command of a part, of what [`ForwardBatch::words`] answered.
+    /// Returns the words of each command of a part. `words` is the result of [`ForwardBatch::words`].
     pub(super) fn commands<'w>(
         &self,
         part: &Asked,
@@ -209,7 +210,7 @@ impl ForwardBatch {
     }
 }
 
-/// The body that answers.
+/// Encodes the replies to a batch.
 pub(super) fn encode_answers(answers: &[ForwardReply]) -> Bytes {
     let bytes_of = |answer: &ForwardReply| match answer {
         ForwardReply::CommandOutcome { all, .. } => COMMAND_BYTES * all.len() + said_bytes(all) as usize,
@@ -220,7 +221,7 @@ pub(super) fn encode_answers(answers: &[ForwardReply]) -> Bytes {
     to.freeze()
 }
 
-/// Reads the answers of so many parts.
+/// Decodes the replies to a batch of `parts` parts.
 pub(super) fn decode_answers(body: Bytes, parts: usize) -> Result<Vec<ForwardReply>, Bad> {
     let mut from = Reader::new(body);
     let answers = (0..parts).map(|_| ForwardReply::get(&mut from)).collect::<Result<_, Bad>>()?;
@@ -237,7 +238,7 @@ mod tests {
     use kvorum_model::{Args, resolve};
     use proptest::prelude::*;
 
-    /// What a body asks: of each shard its commands.
+    /// Returns the commands of a batch by shard.
     fn shown(asks: &ForwardBatch) -> Vec<(ShardId, Vec<Vec<Vec<u8>>>)> {
         let words = asks.words();
         let commands = |part: &Asked| {

@@ -1,4 +1,4 @@
-//! What nodes ask of each other for their clients, and what they answer: the bodies on the `Forward` channel.
+//! The encoding of the client requests that nodes forward on the `Forward` channel, and of their replies.
 //!
 //! ```text
 //! ask       := version (1) · namespace (2) · place (2) · timeout in ms (4) · request id (flag, bytes) · kind (1) · body
@@ -6,7 +6,7 @@
 //! answer    := kind (1) · body
 //! ```
 //!
-//! Numbers are little endian. Whatever comes in that is not exactly this is refused with what was expected.
+//! Numbers are little endian. Any other input is refused with an error that names what was expected.
 
 use crate::codec::{Bad, Reader, Result, put_bytes, put_count, put_maybe, reply};
 use crate::folders::FolderQuery;
@@ -18,78 +18,80 @@ use kvorum_sync::{Holders, StoreId};
 /// The version of these bodies.
 const VERSION: u8 = 1;
 
-/// Commands in one ask at most; more go in several.
+/// The maximum number of commands per request. More are sent in several requests.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 
-/// Something that another node asks of the leader of a shard.
+/// A request from another node to the leader of a shard.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ForwardRequest {
     pub(crate) shard: ShardId,
     /// How long the caller will wait, in milliseconds.
     pub(crate) timeout_ms: u32,
-    /// The name of the request that makes its retry harmless: of the first command that writes, or of the transaction.
+    /// The idempotency key of the transaction, or of the first command that writes.
     pub(crate) request_id: Option<Bytes>,
     pub(crate) work: Work<Bytes>,
 }
 
-/// What is asked. `B`: bytes, borrowed where it is sent, owned where it came in.
+/// The requested operation. `B` is a byte string, borrowed by the sender and owned by the receiver.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Work<B> {
-    /// Commands, one by one, in this order.
+    /// Execute commands individually, in this order.
     Commands(Vec<Vec<B>>),
-    /// Commands as one, unless a watched key has changed. Of each key the numbers of its
+    /// Execute commands atomically, unless a watched key has changed. `watched` has the numbers of each key's
     /// [`Watch`](crate::watched::Watch).
     Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
     /// Watch keys.
     Versions(Vec<B>),
     /// Empty the shard.
     Clear,
-    /// Keys of the shard, in order, behind a key: at most as many are looked at.
+    /// List the shard's keys after `after` in order, examining at most `looked_at_max`.
     Page { after: Option<B>, looked_at_max: u32, pattern: Option<B>, type_name: Option<B> },
     /// All keys that match a pattern.
     Keys(B),
     /// Keys of the shard as folders. Nodes of earlier releases refuse it.
     Folders(FolderQuery),
-    /// Begin the reply to a command with these words that reads one large collection. Nodes of earlier releases refuse it.
+    /// Start a paged reply to this command, which reads one large collection. Nodes of earlier releases
+    /// refuse it.
     LongRead(Vec<B>),
     /// The next page of a reply that this node has begun.
     NextPage(u64),
     /// The number of keys.
     Count,
-    /// Any key.
+    /// A random key.
     RandomKey,
-    /// Wait until so many members hold an item durably.
+    /// Wait until the `wanted` replicas have an item durably.
     Held { op: u64, wanted: Holders },
-    /// A call of `SCAN` with a cursor of a node that knew it by heart: nodes of the build that came first ask so.
+    /// A `SCAN` call whose cursor only the issuing node knows. Sent only by nodes of the earliest build.
     Scan(Vec<B>),
-    /// The key behind which a scan continues with this cursor.
+    /// Resolve a cursor to the key after which the scan continues.
     Behind(u64),
 }
 
-/// What came of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum CommandOutcome {
     /// It was executed, and this is final.
     Reply(Reply),
-    /// It was surely not executed: ask again, here or at the new leader.
+    /// It was certainly not executed. Retry here or at the new leader.
     Again,
     /// It may have been executed, or may yet be.
     Unknown,
 }
 
-/// What a node answers.
+/// The reply to a forwarded request.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ForwardReply {
-    /// Of each command (of a transaction: of it as a whole). `last`: the highest op id that they wrote; zero: none.
+    /// The outcome of each command, or a single one for a transaction. `last` is the highest op id written,
+    /// or zero.
     CommandOutcome {
         last: u64,
         all: Vec<CommandOutcome>,
     },
     /// A watched key has changed; nothing was executed.
     Changed,
-    /// Of each key its version; zero: absent, and then the op id that the shard gives next.
+    /// The version of each key. For an absent key, zero followed by the shard's next op id.
     Versions(Vec<u64>),
-    /// Keys, and the one behind which the scan continues; `None`: that was all.
+    /// Keys, and the key after which the scan continues, or `None` at the end.
     Page {
         next: Option<Bytes>,
         keys: Vec<Bytes>,
@@ -99,7 +101,7 @@ pub(crate) enum ForwardReply {
     Held(Holders),
     /// This node does not lead the shard; nothing was executed. The leader, if it knows.
     NotHere(Option<StoreId>),
-    /// Surely not executed, and asking again will not help: the error for the client.
+    /// Certainly not executed, and a retry will not help. Holds the error for the client.
     Refused(String),
 }
 
@@ -118,7 +120,7 @@ const FOLDERS: u8 = 12;
 const LONG_READ: u8 = 13;
 const NEXT_PAGE: u8 = 14;
 
-/// The body of an ask.
+/// Encodes a request.
 pub(crate) fn encode_ask<B: AsRef<[u8]>>(
     shard: ShardId,
     timeout_ms: u32,
@@ -204,7 +206,7 @@ impl<B: AsRef<[u8]>> Work<B> {
     }
 }
 
-/// A count above what a byte holds is as good as any that no group reaches.
+/// Encodes `holders`. The count saturates at 255, which no shard's replicas reach.
 fn put_holders(holders: Holders, to: &mut BytesMut) {
     to.put_slice(&[u8::from(holders.leader), u8::try_from(holders.others).unwrap_or(u8::MAX)]);
 }
@@ -223,7 +225,7 @@ fn put_commands<B: AsRef<[u8]>>(commands: &[Vec<B>], to: &mut BytesMut) {
     commands.iter().for_each(|words| put_words(words, to));
 }
 
-/// Reads what another node asks.
+/// Decodes a request from another node.
 pub(crate) fn decode_ask(body: Bytes) -> Result<ForwardRequest> {
     let mut from = Reader::new(body);
     if from.byte()? != VERSION {
@@ -392,7 +394,7 @@ impl CommandOutcome {
     }
 }
 
-/// Reads what another node answers.
+/// Decodes a reply from another node.
 pub(crate) fn decode_answer(body: Bytes) -> Result<ForwardReply> {
     let mut from = Reader::new(body);
     let answer = ForwardReply::get(&mut from)?;

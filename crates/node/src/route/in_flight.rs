@@ -1,4 +1,4 @@
-//! What was proposed and asked under a shard's latch, and what became of it.
+//! Tracks the items proposed and the reads submitted under a shard's latch until their outcome is known.
 
 use super::forward_codec::CommandOutcome;
 use super::leader_executor::{BatchContext, LeaderExecutor};
@@ -13,28 +13,28 @@ use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
 use std::time::Duration;
 
-/// Items and reads on their way.
+/// Items and reads in flight.
 pub(super) struct InFlight {
     wait: Completion<Done>,
-    /// Items that were proposed, or were to be.
+    /// The number of items, including those that could not be proposed.
     items: usize,
-    /// Set if there are replies that wait for what they have read: whether that was asked.
+    /// Set if replies wait for their reads to be confirmed. Holds whether the confirmation was requested.
     reads: Option<bool>,
-    /// The items that were taken.
+    /// The op ids of the accepted items.
     ops: Ops,
-    /// The item by which a request was executed that came again.
+    /// The item that already executed a retried request.
     met: Option<OpId>,
-    /// Whether all items were taken.
+    /// Whether all items were accepted.
     pub(super) whole: bool,
 }
 
-/// What became of what was in flight.
+/// The outcomes of the items and reads that were in flight.
 pub(super) struct ItemOutcomes {
     items: Vec<ItemOutcome>,
     reads: ItemOutcome,
     /// How many items the replica has accepted.
     accepted: usize,
-    /// The highest item that is committed, of what clients wrote; zero: none.
+    /// The highest committed item that a client wrote, or zero.
     pub(super) kept: OpId,
 }
 
@@ -51,14 +51,15 @@ impl InFlight {
         self.items
     }
 
-    /// The last item that was taken.
+    /// Returns the last accepted item.
     pub(super) fn last(&self) -> Option<OpId> {
         self.ops.last().copied()
     }
 }
 
 impl LeaderExecutor<'_> {
-    /// Proposes items and asks for the confirmation of reads: one batch. `after`: the item before them, in the order of the connection.
+    /// Proposes items in one batch and requests the confirmation of reads. `after` is the connection's
+    /// preceding item.
     #[expect(clippy::too_many_arguments, reason = "what is held under the latch comes apart")]
     pub(super) fn submit(
         &self,
@@ -74,7 +75,7 @@ impl LeaderExecutor<'_> {
         let mut wait = self.cluster.completions.begin();
         let asked = items.len();
         if rests.on_time && items.is_empty() {
-            // It carries the time, and nothing else.
+            // An empty item that only carries the time.
             items.push(Item::default());
         }
         let wall_ms = self.node.inner.time.now();
@@ -83,7 +84,8 @@ impl LeaderExecutor<'_> {
         for item in &items {
             let Some(token) = wait.token() else { break };
             let mut reads = item.reads.clone();
-            // Those behind an item that is cancelled are cancelled with it: they are executed again in their order.
+            // Chain the items, so that cancelling one cancels those after it and they are re-executed in
+            // order.
             reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
             let draft =
                 Draft { token: Some(token), wall_ms, writes: writes(item), reads: ShortList::of(&reads) };
@@ -109,7 +111,7 @@ impl LeaderExecutor<'_> {
         }
         if !ops.is_empty() {
             rank_changes.begin(ranks);
-            // There was capacity, or it deletes.
+            // Admission was checked earlier: there is capacity, or the batch only deletes.
             match self.node.inner.store.write_reserved(&*batch, Durability::Synced) {
                 Ok(commit) => {
                     rank_changes.taken(ranks);
@@ -146,7 +148,7 @@ impl LeaderExecutor<'_> {
             kept: OpId::ZERO,
         };
         if wait.is_empty() {
-            // Nothing was taken, or what was read is confirmed already.
+            // Nothing was accepted, or the reads are already confirmed.
             return all(ItemOutcome::Again);
         }
         let begun = now();
@@ -163,11 +165,11 @@ impl LeaderExecutor<'_> {
             answers.into_iter().map(|(_, done)| ItemOutcome::of(&done)).collect();
         let asked = if reads == Some(true) { fates.pop() } else { None };
         let reads = asked.unwrap_or(none);
-        // What carries the time alone is no client's.
+        // Skip an item that only carries the time: no client wrote it.
         let kept = fates.iter().zip(&ops).take(items).filter(|(fate, _)| **fate == ItemOutcome::Kept);
         let kept = kept.map(|(_, op)| *op).max();
         let met = met.filter(|_| reads == ItemOutcome::Kept);
-        // Those that were never proposed.
+        // Items that were never proposed are retried.
         fates.resize(items.max(fates.len()), ItemOutcome::Again);
         ItemOutcomes { items: fates, reads, accepted: ops.len(), kept: kept.max(met).unwrap_or(OpId::ZERO) }
     }
@@ -216,9 +218,9 @@ impl ItemOutcomes {
     }
 }
 
-/// Asks whether what was read is committed; answers whether there is capacity for the question.
-/// `last`: the last item that was accepted, which carries the time, and `whole`: whether all items
-/// were accepted. If not, only the reads before the first refused item are confirmed.
+/// Requests confirmation that the items read are committed, and returns whether there was capacity for the
+/// request. `last` is the last accepted item, which carries the time. `whole` says whether all items were
+/// accepted; if not, only the reads before the first refused item are confirmed.
 fn ask_for_reads(
     replica: &mut ShardReplica,
     wait: &mut Completion<Done>,

@@ -1,4 +1,4 @@
-//! What other nodes ask for their clients.
+//! Serves the requests that other nodes forward for their clients.
 
 use super::batcher::{self, home};
 use super::forward_batch;
@@ -16,11 +16,11 @@ use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::StoreId;
 use kvorum_transport::FRAME_BYTES_MAX;
 
-/// In place of the replies to commands that write, where one message has no capacity for them.
+/// The error that replaces the reply to a write when it does not fit in the message.
 const REPLY_LOST: &str =
     "UNKNOWN the command was executed, and its reply is too large for the rest of the pipeline";
 
-/// Answers a call on the `Forward` channel. An error says that nothing was looked at.
+/// Handles a call on the `Forward` channel. An error means that nothing was executed.
 pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
     let lacks = |expected: Bad| format!("forwarded commands lack {}", expected.0);
     if forward_batch::is_batch(&body) {
@@ -29,7 +29,7 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         }
         let asked = forward_batch::decode(body.clone()).map_err(lacks)?;
         let Some(Answers { all: mut answers, .. }) = batcher::execute(node, from, asked).await else {
-            // The node ends, and does not know what became of it.
+            // The node is shutting down, so the outcome is unknown.
             return Ok(forward_batch::encode_answers(&forward_batch::decode(body).map_err(lacks)?.lost()));
         };
         publish_for(node, from, &mut answers);
@@ -46,7 +46,7 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
     publish_for(node, from, std::slice::from_mut(&mut answer));
     let answer = answer.encode();
     if answer.len() > FRAME_BYTES_MAX {
-        // Commands and transactions are held to less: these are the keys of a shard.
+        // Replies to commands and transactions have lower limits, so this is the key list of a shard.
         let text = format!(
             "the keys of a shard take {} bytes, and nodes tell each other {FRAME_BYTES_MAX} at once: use SCAN",
             answer.len()
@@ -56,7 +56,8 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
     Ok(answer)
 }
 
-/// Publishes what scripts have published. The node that asked does that itself, in the order of its client, unless it is of an earlier release.
+/// Handles the messages that scripts have published. The gateway node publishes them itself, in its client's
+/// order, unless it runs an earlier release.
 fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     let said = answers.iter_mut().flat_map(|answer| match answer {
         ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
@@ -70,7 +71,8 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     for reply in publishing {
         let mut messages = Vec::new();
         reply.take_messages(&mut messages);
-        // Those who keep copies read them here, and hear from here when they must not any more, whatever becomes of the node that asked.
+        // Clients that cached keys read from this node get their invalidations from here, even if the gateway
+        // node fails.
         messages = messages.into_iter().map(|message| node.tell_copies(from, message)).collect();
         if is_understood {
             *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
@@ -80,8 +82,8 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     }
 }
 
-/// Makes the answers fit into one message: where it has no capacity for the replies of reads, these
-/// are to be sent again, each by itself. A part that writes keeps its answer: its effects are done.
+/// Makes the replies fit into one message. Reads whose replies do not fit are marked for an individual retry.
+/// Writes have priority, because they have taken effect; one that still does not fit gets an error.
 fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
     let bytes_of = |answer: &ForwardReply| match answer {
         ForwardReply::CommandOutcome { all, .. } => all.iter().map(said_bytes).sum::<u64>(),

@@ -1,5 +1,5 @@
-//! Commands at this node's own member of a shard: evaluated under the latch, proposed with one
-//! batch, awaited without it.
+//! Executes commands on this node's replica of a shard. They are evaluated under the latch, proposed in one
+//! batch, and awaited after the latch is released.
 
 use super::forward_codec::{CommandOutcome, ForwardReply};
 use super::in_flight::InFlight;
@@ -24,7 +24,7 @@ use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
 use std::sync::Arc;
 
-/// This node's replica of a shard, and until when a caller waits for its answers.
+/// This node's replica of a shard, and the caller's deadline.
 #[derive(Clone, Copy)]
 pub(super) struct LeaderExecutor<'n> {
     pub(super) node: &'n Node,
@@ -32,13 +32,13 @@ pub(super) struct LeaderExecutor<'n> {
     pub(super) shard: ShardId,
     pub(super) namespace: NamespaceId,
     pub(super) until: Moment,
-    /// What the connection waits for, if it is one of this node.
+    /// The wait times of the connection, if it is local.
     pub(super) waits: Option<&'n Waits>,
-    /// A follower's word for what is read.
+    /// A follower's confirmation of the leader's epoch, for reads.
     pub(super) confirmation: Option<Confirmation>,
 }
 
-/// One look at a member that leads.
+/// The context of one latched access to the leading replica.
 #[derive(Clone, Copy)]
 pub(super) struct BatchContext<'t> {
     pub(super) now: Moment,
@@ -47,14 +47,14 @@ pub(super) struct BatchContext<'t> {
     full: Option<&'t Error>,
 }
 
-/// Why nothing was done. Whatever was asked was surely not executed.
+/// Why a request was certainly not executed.
 #[derive(Debug)]
 pub(super) enum NotExecuted {
-    /// This member does not lead; the one that does, if it is known.
+    /// This replica is not the leader. Holds the leader, if known.
     NotLeader(Option<StoreId>),
     /// There is no capacity now.
     Capacity,
-    /// It never will be.
+    /// The request is refused for good, with this error.
     Refused(String),
 }
 
@@ -70,26 +70,26 @@ impl NotExecuted {
     }
 }
 
-/// What was read from the disk for commands that needed it. Never dropped under the latch, which it
-/// takes.
+/// The data read from disk for blocked commands. Must not be dropped under the latch, because dropping
+/// acquires it.
 #[derive(Default)]
 pub(super) struct Prefetched {
     epoch: Epoch,
     fetched: Fetched,
-    /// Of the commands that are not done.
+    /// The seeds of the remaining commands.
     seeds: Seeds,
 }
 
-/// What has to be done before the next command can be executed. What it reads counts in this epoch.
+/// The work that the next command needs, and the epoch in which its result is valid.
 pub(super) type CacheMiss = (Epoch, Work);
 
-/// What came of commands that were looked at once.
+/// The result of one round of evaluation.
 pub(super) struct Round {
     pub(super) done: Vec<Evaluated>,
     pub(super) in_flight: InFlight,
-    /// What the first one that is not done needs of the disk.
+    /// The work that the first remaining command needs.
     pub(super) cache_miss: Option<CacheMiss>,
-    /// The size of the replies, and whether the next one fits into the answer.
+    /// The size of the replies, and whether the response is too full for the next one.
     pub(super) reply_bytes: u64,
     pub(super) is_answer_full: bool,
 }
@@ -118,18 +118,20 @@ impl Leader for ShardReplica {
 }
 
 impl LeaderExecutor<'_> {
-    /// Continues with something in turns of this thread, as the batcher does: the thread syncs what is written, and need not wake another one for it.
+    /// Polls `work` inside this thread's outbound batching, as the batcher does. The thread then syncs the
+    /// writes itself instead of waking another one.
     pub(super) async fn in_turns<T>(&self, work: impl Future<Output = T> + Send) -> T {
         let mut work = Box::pin(work);
         poll_fn(|context| self.cluster.with_outbound_data(|| work.as_mut().poll(context))).await
     }
 
-    /// All was executed then, and is committed now. Until then it waited for the disk for so long.
+    /// Records the commit wait of commands executed at `executed_at`, of which `read_micros` went to disk
+    /// reads.
     pub(super) fn note_commit(&self, executed_at: Moment, read_micros: u64) {
         self.waits.into_iter().for_each(|waits| waits.committed(executed_at, read_micros));
     }
 
-    /// Executes commands as one.
+    /// Executes commands atomically.
     pub(super) async fn transaction(
         &self,
         list: &[Command<'_>],
@@ -175,7 +177,7 @@ impl LeaderExecutor<'_> {
         ForwardReply::one(fates.kept.version(), fates.of(Evaluated { reply, item }))
     }
 
-    /// Watches keys: answers the numbers of each.
+    /// Watches keys and returns the wire form of each watch.
     pub(super) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
         let mut prefetched = Prefetched::default();
         loop {
@@ -223,7 +225,7 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Waits until as many members hold an item as are wanted, or there is no more time.
+    /// Waits until the `wanted` replicas have an item, or until the deadline.
     pub(super) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
         let mut wait = self.cluster.completions.begin();
         let Some(token) = wait.token() else { return NotExecuted::Capacity.answer(1) };
@@ -240,7 +242,8 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Does something with the member under its latch, if it leads, then carries out what it wants.
+    /// Runs `work` on the replica under its latch, if it is the leader, and then carries out the replica's
+    /// output.
     pub(super) fn at_leader<T>(
         &self,
         work: impl FnOnce(
@@ -257,7 +260,7 @@ impl LeaderExecutor<'_> {
             Err(error @ kvorum_engine::Error::DiskFull { .. }) if !self.cluster.has_emptier(self.shard) => {
                 Some(Error::from(error))
             }
-            // Another member leads soon.
+            // Another replica will lead soon.
             Err(_) => return Err(NotExecuted::NotLeader(None)),
         };
         let (mut out, mut is_idle) = (Outbox::default(), false);
@@ -303,7 +306,7 @@ impl LeaderExecutor<'_> {
     ) -> Result<EvalContext<'g>, NotExecuted> {
         let inner = &*self.node.inner;
         let next = replica.next_op().ok_or(NotExecuted::Capacity)?;
-        // In another epoch the shard may have been written without this node's knowing.
+        // In another epoch the shard may have been written without this node's knowledge.
         let fetched = if prefetched.epoch == next.epoch() { &prefetched.fetched } else { Fetched::none() };
         Ok(EvalContext {
             leader: replica,
@@ -311,7 +314,7 @@ impl LeaderExecutor<'_> {
             namespace: self.namespace,
             shard: self.shard,
             next,
-            // What a reply treated as expired stays so.
+            // Reuse the time of a keyspace scan, so that expiry is consistent with its result.
             now_ms: fetched.time_before(next).unwrap_or_else(|| replica.time_ms(inner.time.now())),
             fetching,
             fetched,
@@ -322,9 +325,9 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Executes commands until one needs the disk. `after`: the item before them, in the order of
-    /// the connection; `replied_bytes`: what the replies before them take. `end_of`: how far those
-    /// go that come from the same connection as the one at a place.
+    /// Executes commands until one needs the disk. `after` is the connection's preceding item, and
+    /// `replied_bytes` the size of the preceding replies. `end_of` maps a command's index to the end index of
+    /// its connection's commands.
     pub(super) fn round(
         &self,
         rest: &[Command<'_>],
@@ -356,7 +359,7 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Executes commands as one, or answers what they need first.
+    /// Executes commands atomically, or returns the work that they need first.
     fn try_transaction(
         &self,
         list: &[Command<'_>],
@@ -383,7 +386,7 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// The work that commands need before the first of them can go on.
+    /// Returns the work that must be done before the first command of `list` can continue.
     fn work(
         &self,
         replica: &ShardReplica,
@@ -400,8 +403,8 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Does the work on a thread that may wait for the disk. `advanced`: what was read before was
-    /// for other commands.
+    /// Does the work on a thread that may block. `advanced` means that the data prefetched earlier was for
+    /// other commands.
     pub(super) async fn prefetch_values(
         &self,
         (epoch, work): CacheMiss,
@@ -425,7 +428,7 @@ impl LeaderExecutor<'_> {
 }
 
 impl Prefetched {
-    /// So many commands are done.
+    /// Skips the seeds of `done` completed commands.
     pub(super) fn pass(&self, done: usize) {
         self.seeds.pass(done);
     }

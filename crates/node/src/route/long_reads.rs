@@ -1,4 +1,5 @@
-//! Long replies from the leader of a shard: it begins them, and makes each page when the node asks for it whose client reads them.
+//! Paged replies from the leader of a shard. The leader starts the reply and builds each page when the
+//! gateway node requests it.
 
 use super::detached::Detached;
 use super::forward_codec::{CommandOutcome, ForwardReply, Work};
@@ -17,7 +18,7 @@ use kvorum_model::{Args, Reply};
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 
-/// The rest of a reply, at the node that led its shard when it began.
+/// A handle to the rest of a reply, which is held by the node that led the shard when the reply started.
 pub(crate) struct RemoteRead {
     node: Node,
     at: StoreId,
@@ -26,7 +27,8 @@ pub(crate) struct RemoteRead {
     left: usize,
 }
 
-/// What the leader answers: its id, the number under which it keeps the rest, how many elements are to come in all, and behind the page.
+/// A page from the leader, with the leader's id, the id of the open reply, the total number of elements, and
+/// the number left after this page.
 struct Part {
     at: StoreId,
     id: u64,
@@ -44,7 +46,7 @@ impl Part {
         ForwardReply::one(0, CommandOutcome::Reply(Reply::Array(all)))
     }
 
-    /// `None`: the command has to be executed as a whole.
+    /// Decodes a page. Returns `None` if the command must be executed normally.
     fn of(answer: ForwardReply) -> Result<Option<Part>> {
         let wrong = || Error::Storage("a page of another node makes no sense".into());
         let ForwardReply::CommandOutcome { all, .. } = answer else { return Err(wrong()) };
@@ -68,7 +70,8 @@ impl Part {
 }
 
 impl Node {
-    /// Has the leader begin a reply. Answers how many elements it has, and the first page; `None`: the command has to be executed as a whole.
+    /// Asks the leader to start a paged reply. Returns the number of elements, the first page and a handle to
+    /// the rest, or `None` if the command must be executed normally.
     pub(crate) async fn read_remotely(
         &self,
         asked: &LongRequest,
@@ -82,7 +85,7 @@ impl Node {
         let work = Work::LongRead(asked.words.clone());
         let part = match router.ask(shard, namespace, Kind::Read, &work, None).await {
             Asked::ForwardReply(answer) => Part::of(answer)?,
-            // Such as an earlier release.
+            // For example, the leader runs an earlier release.
             Asked::Refused(_) | Asked::Unknown => None,
         };
         Ok(part.map(|Part { at, id, all, left, page }| {
@@ -92,7 +95,7 @@ impl Node {
 }
 
 impl RemoteRead {
-    /// How many elements are to come behind the page that came last.
+    /// Returns the number of elements left after the last page.
     pub(crate) fn left(&self) -> usize {
         self.left
     }
@@ -117,7 +120,7 @@ impl RemoteRead {
 }
 
 impl LeaderExecutor<'_> {
-    /// Begins a reply at the newest state of the shard, and answers when all of that state is final.
+    /// Starts a paged reply on the newest state of the shard, and returns once all of that state is final.
     pub(super) async fn begin_long(&self, words: &[Bytes]) -> ForwardReply {
         let whole = || ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil));
         let list: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
@@ -167,7 +170,7 @@ impl LeaderExecutor<'_> {
     }
 }
 
-/// The next page of a reply that this node makes for another one, or for a client of its own.
+/// Returns the next page of a reply that this node holds, for another node or a local client.
 pub(super) async fn next_page(node: &Node, id: u64) -> ForwardReply {
     let gone = || ForwardReply::Refused("ERR the rest of this reply was given up".to_owned());
     let (open, clock) = (&node.inner.open_reads, &node.inner.clock);

@@ -10,7 +10,7 @@ use kvorum_model::{ErrorReply, Reply};
 
 const OVERTAKEN: &str = "TRYAGAIN the command was interrupted, and cannot be retried after a later write of this connection: nothing was executed";
 
-/// Fails the pieces in `left` that precede a write which has been executed, or may have been.
+/// Fails the commands in `left` that precede a write which has been executed, or may have been.
 pub(super) fn fail(
     part: &Part<'_>,
     setback: Setback,
@@ -25,7 +25,7 @@ pub(super) fn fail(
         return;
     };
     left.retain(|at| {
-        // A write whose answer was lost may have been executed, so it must not be called failed.
+        // A write whose reply was lost may have been executed, so it must not be reported as failed.
         let stays = *at >= last_write || is_lost && is_write(*at);
         if let Some(outcome) = outcomes.get_mut(*at).filter(|_| !stays) {
             *outcome = CommandOutcome::Reply(Reply::Error(ErrorReply::new(OVERTAKEN)));

@@ -1,5 +1,5 @@
-//! Requests whose replies are long together. They are sent in order as far as they are known, and
-//! the rest is asked for when those have been read.
+//! Flow control for requests whose replies are large in total. The known replies are sent in order, and the
+//! rest are requested after the client has read them.
 
 use super::forward_codec::CommandOutcome;
 use super::split::{Merging, Part, Parts};
@@ -13,22 +13,22 @@ pub(crate) struct PartialReplies {
     merging: Merging,
     /// How many of their pieces each shard has executed.
     done: Vec<(ShardId, usize)>,
-    /// How many requests are asked for next.
+    /// The number of requests to execute next.
     at_once: usize,
 }
 
 impl PartialReplies {
-    /// How many requests they are.
+    /// Returns the number of requests without a reply.
     pub(super) fn len(&self) -> usize {
         self.merging.len()
     }
 
-    /// What the replies take that wait for their turn.
+    /// Returns the size of the buffered replies, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.merging.bytes()
     }
 
-    /// What is to be asked for next, and what is known so far.
+    /// Returns the parts to execute next, with the replies and progress so far.
     pub(super) fn resume<'r>(
         self,
         requests: &[Request<'r>],
@@ -42,7 +42,8 @@ impl PartialReplies {
         (parts, self.merging, self.done)
     }
 
-    /// Takes the replies that are known in order. `mean_bytes`: of those that came last.
+    /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the
+    /// mean size of the latest replies.
     pub(super) fn tell(
         requests: &[Request<'_>],
         mut merging: Merging,
@@ -64,7 +65,7 @@ impl PartialReplies {
     }
 }
 
-/// Notes that a shard has executed so many pieces more.
+/// Records that a shard has executed `pieces` more pieces.
 pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
     match done.iter_mut().find(|(other, _)| *other == shard) {
         Some((_, done)) => *done += pieces,
@@ -72,7 +73,7 @@ pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usi
     }
 }
 
-/// The bytes of what came of commands.
+/// Returns the total size of the replies in `all`, in bytes.
 pub(super) fn said_bytes(all: &[CommandOutcome]) -> u64 {
     let bytes = |said: &CommandOutcome| match said {
         CommandOutcome::Reply(reply) => reply.value_bytes(),

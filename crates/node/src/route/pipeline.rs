@@ -1,5 +1,5 @@
-//! Commands one by one at this node's own member: at once as far as memory goes, the others when
-//! what they need was read from the disk.
+//! Executes a pipeline of commands on this node's replica: immediately while their data is in memory,
+//! otherwise after it has been read from disk.
 
 use super::forward_codec::{CommandOutcome, ForwardReply};
 use super::in_flight::InFlight;
@@ -12,23 +12,22 @@ use kvorum_sync::OpId;
 /// Commands that were executed, and what their replies wait for.
 pub(super) type Rounds = Vec<(Vec<Evaluated>, InFlight)>;
 
-/// Commands that have begun: some are executed, and the next one may wait for the disk.
+/// The progress of a pipeline: some commands are executed, and the next one may be waiting for the disk.
 #[derive(Default)]
 pub(super) struct Begun {
     rounds: Rounds,
-    /// How many are executed.
+    /// The number of commands executed.
     done: usize,
-    /// What their replies take.
+    /// The size of their replies, in bytes.
     reply_bytes: u64,
     /// The last item, in the order of the connection.
     after: Option<OpId>,
-    /// What the next command needs of the disk, and whether what was read before was for other
-    /// commands.
+    /// The work that the next command needs, and whether the data prefetched earlier was for other commands.
     cache_miss: Option<(CacheMiss, bool)>,
     prefetched: Prefetched,
 }
 
-/// Commands that are executed to their end.
+/// The result of a completed pipeline.
 pub(super) struct Finished {
     /// The highest version that they wrote.
     pub(super) last: u64,
@@ -43,18 +42,18 @@ impl Begun {
         self.cache_miss.as_ref().map(|_| self.done)
     }
 
-    /// Takes out those that are executed. What remains has begun with the one that waits.
+    /// Removes the executed commands. The remaining pipeline starts with the waiting command.
     pub(super) fn split(&mut self) -> Rounds {
         self.done = 0;
         std::mem::take(&mut self.rounds)
     }
 }
 
-/// The place of the command that has an idempotency key, and the key of its record.
+/// The index of the command that has an idempotency key, and the key of its record.
 type RecordKey<'i> = Option<(usize, &'i [u8])>;
 
 impl LeaderExecutor<'_> {
-    /// Executes commands one by one. `id`: of the first of them that writes.
+    /// Executes commands individually. `id` is the idempotency key of the first write.
     pub(super) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
         let key = id.map(idempotency_record_key);
         let record_key = list.iter().position(|(spec, _)| spec.is_write()).zip(key.as_deref());
@@ -73,10 +72,10 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Executes commands up to the first that needs the disk. `end_of`: behind which place those
-    /// end that come from the same connection as the one at a place.
+    /// Executes commands up to the first that needs the disk. `end_of` maps a command's index to the end
+    /// index of its connection's commands.
     ///
-    /// An error says that none was.
+    /// An error means that none was executed.
     pub(super) fn begin(
         &self,
         list: &[Command<'_>],
@@ -87,9 +86,9 @@ impl LeaderExecutor<'_> {
         Ok(begun)
     }
 
-    /// Executes commands to their end.
+    /// Executes the remaining commands.
     ///
-    /// An error says that none was executed.
+    /// An error means that none was executed.
     pub(super) async fn finish(&self, list: &[Command<'_>], begun: Begun) -> Result<Finished, NotExecuted> {
         self.finish_with_key(list, None, begun).await
     }
@@ -118,7 +117,7 @@ impl LeaderExecutor<'_> {
         Ok(Finished { last, all, read_micros })
     }
 
-    /// What became of commands that were executed, and the highest version that they wrote.
+    /// Waits for the outcomes of executed commands, and returns them with the highest version written.
     pub(super) async fn settled(&self, rounds: Rounds) -> (u64, Vec<CommandOutcome>) {
         let (mut all, mut kept) = (Vec::new(), OpId::ZERO);
         for (evaluated, in_flight) in rounds {
@@ -129,8 +128,8 @@ impl LeaderExecutor<'_> {
         (kept.version(), all)
     }
 
-    /// Executes what can be without the disk. It ends early where there is no capacity: what is not
-    /// executed is to be tried again.
+    /// Executes commands until one needs the disk. Stops early if there is no capacity; the remaining
+    /// commands must then be retried.
     fn advance(
         &self,
         list: &[Command<'_>],
@@ -153,7 +152,7 @@ impl LeaderExecutor<'_> {
             begun.after = round.in_flight.last().or(begun.after);
             let (whole, advanced) = (round.in_flight.whole, !round.done.is_empty());
             begun.rounds.push((round.done, round.in_flight));
-            // The rest is asked for again: one answer has to hold all replies.
+            // The remaining commands are retried, because all replies must fit in one response.
             if !whole || round.is_answer_full {
                 return Ok(());
             }

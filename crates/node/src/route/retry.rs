@@ -1,62 +1,64 @@
-//! Trying again: what a router does with an answer that is none. Pure: time comes in, a decision goes out.
+//! The retry policy for requests that fail or get no reply. It is pure: it takes the time and returns a
+//! decision.
 //!
-//! What was surely not executed is tried again, where the map or the answer says, until the deadline. What may have been executed is tried
-//! again only if that can do no harm: a read, or a request whose id the shard remembers.
+//! A request that was certainly not executed is retried until the deadline, at the leader named by the
+//! cluster map or the reply. One that may have been executed is retried only if that is harmless: if it is a
+//! read, or has an idempotency key.
 
 use kvorum_sync::StoreId;
 
-/// How long a command waits for a shard that can take it, before it fails as surely not executed.
+/// How long a command waits for its shard to accept it before it fails as not executed.
 pub(crate) const TIMEOUT_MS: u64 = 5_000;
 
-/// Pauses between two tries, in milliseconds: they grow from the one to the other.
+/// The bounds of the exponential backoff between attempts, in milliseconds.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 100;
 
-/// Leaders that are believed one after the other without a pause. Two nodes that name each other must not be asked in circles.
+/// The maximum number of leader hints followed without a pause. This prevents a busy loop between two nodes
+/// that name each other.
 const HINTS_MAX: u32 = 3;
 
-/// Why a try brought no answer.
+/// Why an attempt produced no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Setback {
     /// The shard has no leader, as far as is known.
     NoLeader,
-    /// The asked node does not lead it; the one that does, if it knows.
+    /// The node is not the leader. Holds the leader, if the node knows it.
     NotHere(Option<StoreId>),
-    /// There is no capacity, or the item was cancelled, or what a read depended on: surely not
-    /// executed.
+    /// Certainly not executed: there was no capacity, or the item or a read's dependency was cancelled.
     Again,
-    /// The ask surely did not leave this node.
+    /// The request certainly did not leave this node.
     NotSent,
-    /// The ask may have arrived; no answer came, or one that says no more than that.
+    /// The request may have arrived, but there was no reply, or the reply says that the outcome is unknown.
     Lost,
 }
 
-/// What to do about it.
+/// The decision after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// ForwardRequest this node at once.
+    /// Send the request to this node immediately.
     Send(StoreId),
-    /// Look at the map again after so many milliseconds, or when it changes.
+    /// Check the cluster map again after this many milliseconds, or when it changes.
     Pause(u64),
-    /// Give up: surely not executed.
+    /// Give up: certainly not executed.
     Refuse,
     /// Give up: it may have been executed.
     Unknown,
 }
 
-/// What trying again after a lost answer could do.
+/// Whether a request can safely be retried after a lost reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing: it only reads.
+    /// Safe: the request only reads.
     Read,
-    /// None: the shard remembers the request's idempotency key. But in the end no reply may say
-    /// that it was not executed.
+    /// Safe: the shard remembers the request's idempotency key. But the final error must not claim that it
+    /// was not executed.
     IdempotencyKey,
-    /// Execute something twice.
+    /// Unsafe: a retry could execute a write twice.
     Write,
 }
 
-/// The tries of one part of a buffer.
+/// The retry state of one part of a buffer.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     deadline_ms: u64,
@@ -78,17 +80,17 @@ impl Attempt {
         }
     }
 
-    /// Whether a further try shows what became of a write, because its shard remembers it.
+    /// Returns whether a retry reveals the outcome of a write, because it has an idempotency key.
     pub(crate) fn is_remembered(&self) -> bool {
         self.kind == Kind::IdempotencyKey
     }
 
-    /// How long an answer can be waited for still, in milliseconds.
+    /// Returns the time left until the deadline, in milliseconds.
     pub(crate) fn timeout_ms(&self, now_ms: u64) -> u64 {
         self.deadline_ms.saturating_sub(now_ms)
     }
 
-    /// Some of the part was answered: those that are left begin anew.
+    /// Resets the backoff after some commands of the part got replies.
     pub(crate) fn advanced(&mut self) {
         (self.pause_ms, self.hints) = (PAUSE_MIN_MS, 0);
     }
@@ -99,7 +101,7 @@ impl Attempt {
         self.may_be_done = false;
     }
 
-    /// What to do after a setback.
+    /// Decides what to do after a failed attempt.
     pub(crate) fn next(&mut self, now_ms: u64, setback: Setback) -> Next {
         if setback == Setback::Lost {
             match self.kind {
@@ -131,7 +133,7 @@ mod tests {
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);
 
-    /// Tries until it gives up, and says when and how.
+    /// Retries until the policy gives up, and returns the time and the decision.
     fn give_up(attempt: &mut Attempt, setback: Setback) -> (u64, Next) {
         let mut now_ms = 1000;
         loop {
@@ -168,7 +170,7 @@ mod tests {
         for (kind, end) in [(Kind::Read, Next::Refuse), (Kind::IdempotencyKey, Next::Unknown)] {
             let mut attempt = Attempt::new(1000, 500, kind);
             assert!(matches!(attempt.next(1000, Setback::Lost), Next::Pause(_)));
-            // The later tries did not leave; the first one may have arrived.
+            // The later attempts were not sent, but the first may have arrived.
             assert_eq!(give_up(&mut attempt, Setback::NoLeader), (1500, end));
         }
     }

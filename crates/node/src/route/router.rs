@@ -1,5 +1,5 @@
-//! The way of a buffer's commands: cut by shard, each part to the node that leads its shard, tried again where that can do no harm, and the
-//! replies back in order.
+//! Routes the commands of a buffer: splits them by shard, sends each part to the shard's leader, retries
+//! where that is safe, and returns the replies in order.
 
 use super::fan_out::is_whole;
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply, Work, decode_answer, encode_ask};
@@ -32,10 +32,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Longest wait for one answer of another node: a commit there may take a change of leaders.
+/// The maximum wait for one reply from another node. A commit there may span a leader change.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(TIMEOUT_MS);
 
-/// How a node refuses work that only later releases know.
+/// The error with which a node refuses a request type that only later releases know.
 const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
 /// Routes for one node.
@@ -43,11 +43,12 @@ const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 pub(super) struct Router<'n> {
     pub(super) node: &'n Node,
     pub(super) cluster: &'n Arc<Cluster>,
-    /// Commands over all keys look at the shards that this node leads alone: a cluster client asks the others by itself.
+    /// Whether keyspace commands cover only the shards that this node leads. A cluster client queries the
+    /// other nodes itself.
     pub(super) own_shards: bool,
-    /// Set once the answer to something is lost that is then asked again.
+    /// Set when a reply is lost and the request is retried.
     pub(super) lost_answer: &'n AtomicBool,
-    /// What the connection waits for.
+    /// The wait times of the connection.
     pub(super) waits: &'n Waits,
 }
 
@@ -55,7 +56,7 @@ pub(super) struct Router<'n> {
 #[derive(Clone, Copy)]
 pub(super) struct ReadOptions<'w> {
     pub(super) read: ReadMode,
-    /// The id of a request, and the place of that request.
+    /// The index of the request that has an idempotency key, and that key.
     pub(super) id: Option<(usize, &'w [u8])>,
     /// Raised to the age of stale reads, in milliseconds.
     pub(super) age_ms: &'w AtomicU64,
@@ -64,24 +65,26 @@ pub(super) struct ReadOptions<'w> {
 }
 
 impl ReadOptions<'_> {
-    /// Whether the connection should take the replies so far before more is executed. Not with the id of a request, which goes with all of them.
+    /// Returns whether the replies so far should be sent before more is executed. Never true with an
+    /// idempotency key, which applies to the whole call.
     fn has_enough(&self) -> bool {
         self.id.is_none() && self.replied.load(Relaxed) >= REPLIES_BYTES
     }
 }
 
-/// What is asked of a shard as a whole, and its answer found.
+/// The result of a request to a shard, after retries.
 pub(super) enum Asked {
     ForwardReply(ForwardReply),
-    /// Surely not executed.
+    /// Certainly not executed.
     Refused(ErrorReply),
     /// It may have been executed.
     Unknown,
 }
 
 impl Router<'_> {
-    /// Executes requests that have keys, or whose replies follow from their words. If the replies are long together it answers the first ones;
-    /// `session` keeps how far the others are, which are to come again. Some may be executed without any reply yet.
+    /// Executes requests that have keys or that need no data. If the replies are large in total, returns only
+    /// the first ones. `session` then records the progress of the others, which must be passed in again. Some
+    /// of those may already be executed.
     pub(super) async fn requests(
         &self,
         requests: &[Request<'_>],
@@ -122,7 +125,7 @@ impl Router<'_> {
         replies
     }
 
-    /// Executes all parts at the same time: each to its end, or until the replies are long together.
+    /// Executes all parts concurrently, each to completion or until the replies are large in total.
     async fn run(
         &self,
         parts: &[Part<'_>],
@@ -131,7 +134,7 @@ impl Router<'_> {
     ) -> Vec<(Vec<CommandOutcome>, u64)> {
         let mut first = self.first_answers(parts, options).await.into_iter();
         let mut outcomes = Vec::with_capacity(parts.len());
-        // Nearly always the first try answers all.
+        // The first attempt nearly always completes every part.
         let mut retries: Vec<Boxed<'_, _>> = Vec::new();
         for (at, part) in parts.iter().enumerate() {
             match first.next().flatten() {
@@ -154,9 +157,9 @@ impl Router<'_> {
         outcomes
     }
 
-    /// Executes a part, piece by piece, or continues after a first try. Answers the outcomes of its
-    /// pieces, not of all if the replies are long together, and the highest op id that it wrote;
-    /// zero: none.
+    /// Executes a part, continuing from the first attempt if there was one. Returns the outcomes of its
+    /// pieces and the highest op id written, or zero. Trailing outcomes are omitted if the replies are large
+    /// in total.
     async fn part(
         &self,
         part: &Part<'_>,
@@ -234,7 +237,7 @@ impl Router<'_> {
         (said, wrote)
     }
 
-    /// One try, here or at another node.
+    /// Makes one attempt, locally or on another node.
     async fn try_commands(
         &self,
         shard: ShardId,
@@ -246,7 +249,7 @@ impl Router<'_> {
     ) -> Result<ForwardReply, Setback> {
         let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
         let here = LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None };
-        // Members do not know which keys a script reads.
+        // A follower cannot know in advance which keys a script reads.
         let only_reads = list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts());
         if only_reads
             && options.read != ReadMode::Leader
@@ -264,7 +267,7 @@ impl Router<'_> {
         self.forward(to, shard, Work::Commands(commands), id, until).await
     }
 
-    /// Asks a shard for something as a whole, until there is an answer.
+    /// Sends a request to the leader of a shard, retrying until it has a result.
     pub(super) async fn ask(
         &self,
         shard: ShardId,
@@ -348,7 +351,7 @@ impl Router<'_> {
             );
             return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()));
         }
-        // The answer to what is given up there has to come back, too.
+        // Allow extra time for the reply to a request that times out on the other node.
         let within = left + Duration::from_millis(250);
         let begun = now();
         let called = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
@@ -393,7 +396,7 @@ impl Router<'_> {
         Err(Setback::NoLeader)
     }
 
-    /// Waits a little, or until another replica may lead, or there is capacity.
+    /// Waits for `pause_ms`, or until leadership may have changed or capacity is available.
     pub(super) async fn pause(&self, pause_ms: u64) {
         let begun = now();
         let mut maps = self.cluster.control.changes();
@@ -406,7 +409,7 @@ impl Router<'_> {
         self.waits.forwarded(begun);
     }
 
-    /// The error of what was surely not executed.
+    /// Returns the error for a request that timed out and was certainly not executed.
     pub(super) fn refusal(&self, shard: ShardId) -> ErrorReply {
         let namespace = self.cluster.control.map().namespace_name(shard.namespace);
         ErrorReply::new(format!(
@@ -416,7 +419,7 @@ impl Router<'_> {
     }
 }
 
-/// Executes at this node's own member what is asked of a shard.
+/// Executes a shard request on this node's replica.
 pub(super) async fn execute(
     here: &LeaderExecutor<'_>,
     work: &Work<Bytes>,
@@ -472,7 +475,7 @@ pub(super) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>
     words.iter().map(one).collect()
 }
 
-/// As many of the pieces as one message may ask for, and at least one.
+/// Returns as many of the pieces in `left` as fit in one message, and at least one.
 fn at_once(part: &Part<'_>, left: &[usize]) -> Vec<usize> {
     let mut bytes = 0;
     let fits = |at: &&usize| {
@@ -483,7 +486,8 @@ fn at_once(part: &Part<'_>, left: &[usize]) -> Vec<usize> {
     left.iter().take(COMMANDS_MAX).take_while(fits).copied().collect()
 }
 
-/// What the answers leave to be done. If the shard remembers the request, what its leader can't know any more is asked again.
+/// Returns the retry reason for these outcomes. With an idempotency key, unknown outcomes are marked for a
+/// retry.
 fn ask_again(all: &mut [CommandOutcome], is_remembered: bool) -> Setback {
     let unknown = all.iter_mut().filter(|one| is_remembered && **one == CommandOutcome::Unknown);
     match unknown.map(|one| *one = CommandOutcome::Again).count() {

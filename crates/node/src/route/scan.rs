@@ -15,7 +15,7 @@ use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_model::{Args, ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 
-/// Shards that one call of `SCAN` looks into, at most.
+/// The maximum number of shards that one `SCAN` call reads.
 const SCAN_SHARDS_MAX: usize = 16;
 
 type Outcome = Result<Reply, ErrorReply>;
@@ -48,7 +48,7 @@ impl Router<'_> {
         done.unwrap_or_else(Reply::Error)
     }
 
-    /// Asks all shards of namespaces; answers come in the order of the shards.
+    /// Sends a request to all shards of the namespaces, and returns the results in shard order.
     pub(super) async fn ask_all(
         &self,
         namespaces: &[NamespaceId],
@@ -88,7 +88,7 @@ impl Router<'_> {
     async fn keys(&self, namespace: NamespaceId, pattern: &[u8]) -> Outcome {
         let work = Work::Keys(Bytes::copy_from_slice(pattern));
         let (mut all, mut bytes, bytes_max) = (Vec::new(), 0, self.node.inner.limits.reply_bytes_max);
-        // One after the other: a list that is too long ends before all of it is here.
+        // Query the shards sequentially, so that an oversized list fails before all of it has arrived.
         for shard in ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)) {
             let asked = self.ask(shard, namespace, Kind::Read, &work, None).await;
             let keys = match self.read(shard, asked)? {
@@ -104,14 +104,15 @@ impl Router<'_> {
         Ok(Reply::Array(all))
     }
 
-    /// A shard at random, by how much of it this node knows to be there, then those behind it until one has a key.
+    /// Picks a random shard, weighted by estimated size, and tries it and the following ones until one has a
+    /// key.
     async fn random_key(&self, namespace: NamespaceId) -> Outcome {
         let shards: Vec<ShardId> =
             ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)).collect();
         let inner = &*self.node.inner;
         let known: Vec<Option<u64>> =
             shards.iter().map(|shard| inner.tree(*shard).map(keys_estimate)).collect();
-        // Of those that are kept by others nothing is known but that slots are spread evenly.
+        // Slots are spread evenly, so assume the mean size for shards that are stored elsewhere.
         let (sum, count) =
             known.iter().flatten().fold((0, 0), |(sum, count), known| (sum + known, count + 1));
         let weights: Vec<u64> = known.iter().map(|known| known.unwrap_or(1 + sum / count.max(1))).collect();
@@ -139,7 +140,7 @@ impl Router<'_> {
         }
     }
 
-    /// One item a shard. Namespaces without any use have nothing to clear.
+    /// Clears namespaces with one item per shard. Unused namespaces have nothing to clear.
     async fn clear(&self, namespaces: &[NamespaceId], written: &mut Written) -> Outcome {
         let map = self.cluster.control.map();
         if let Some(available) = namespaces.iter().find(|namespace| namespace.mode() == Mode::Available) {
@@ -226,8 +227,8 @@ impl Router<'_> {
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     }
 
-    /// Where a scan continues: another node may have given out the cursor, and then the shard's
-    /// leader knows it, or finds it.
+    /// Resolves a cursor to a scan position. If another node issued the cursor, the shard's leader remembers
+    /// it or searches for it.
     async fn index(&self, namespace: NamespaceId, cursor: Cursor) -> Result<Place, ErrorReply> {
         let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
         let known = self.node.inner.cursors.lock().key(shard, cursor);

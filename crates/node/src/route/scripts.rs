@@ -1,4 +1,4 @@
-//! The scripts that a node knows, and `EVALSHA` on its way to the shard that executes it.
+//! The node's script cache, and the rewriting of `EVALSHA` for the shard that executes it.
 
 use crate::execute::{RunningCode, find_script};
 use crate::node::Node;
@@ -7,11 +7,12 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;
 
-/// Requests that name a script by its digest, and the script: its text goes to the shard, whose leader may not know it.
+/// The requests that name a script by digest, with their scripts. The text is sent to the shard, whose leader
+/// may not know the script.
 pub(super) struct Spelled(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
 
 impl Spelled {
-    /// The words of those requests with texts in place of digests.
+    /// Returns the words of those requests with script texts in place of digests.
     pub(super) fn words<'w>(&'w self, requests: &[Request<'w>]) -> Vec<Vec<&'w [u8]>> {
         let words = |(at, spec, script): &'w (usize, &'static CommandSpec, Arc<Script>)| {
             let mut words = vec![spec.name.as_bytes(), script.text()];
@@ -21,7 +22,7 @@ impl Spelled {
         self.0.iter().map(words).collect()
     }
 
-    /// All requests, those with other words.
+    /// Returns `requests` with the rewritten ones substituted.
     pub(super) fn requests<'w>(
         &self,
         requests: &[Request<'w>],
@@ -38,10 +39,10 @@ impl Spelled {
 }
 
 impl Node {
-    /// Makes a script known, if it compiles. Answers its digest.
+    /// Compiles and caches a script, and returns its digest.
     ///
     /// # Errors
-    /// What does not compile.
+    /// Fails if the script does not compile.
     pub fn load_script(&self, text: &[u8]) -> Result<String, ErrorReply> {
         find_script(&self.inner.scripts.scripts, ScriptName::Text(text))
             .map(|script| script.digest().to_string())
@@ -52,15 +53,15 @@ impl Node {
         Digest::parse(digest).is_some_and(|digest| self.inner.scripts.scripts.lock().contains(&digest))
     }
 
-    /// Ends the script that takes long at this node, or the function.
+    /// Kills this node's long-running script, or function if `is_function` is set.
     ///
     /// # Errors
-    /// There is none; what runs of the other kind, if anything does.
+    /// Fails if there is none. The error holds the running code of the other kind, if any.
     pub fn kill_script(&self, is_function: bool) -> Result<(), Option<RunningCode>> {
         self.inner.long_scripts.kill(is_function)
     }
 
-    /// The script or function that takes long at this node.
+    /// Returns this node's long-running script or function.
     pub fn running_script(&self) -> Option<RunningCode> {
         self.inner.long_scripts.running()
     }
@@ -70,8 +71,8 @@ impl Node {
         self.inner.scripts.scripts.lock().clear();
     }
 
-    /// Looks up the scripts that requests name by digests, and notes those that come as texts: clients name them by digests from then on. `None`: all
-    /// requests can go as they are.
+    /// Looks up the scripts that requests name by digest, and caches those given as text, which clients will
+    /// later name by digest. Returns `None` if no request needs rewriting.
     pub(super) fn spell_out(&self, requests: &[Request<'_>]) -> Option<Spelled> {
         let mut spelled = Vec::new();
         for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts()) {
@@ -86,7 +87,7 @@ impl Node {
                     continue;
                 }
             };
-            // One that is not known here may be known there.
+            // A script that is unknown here may be known to the leader.
             let script = find_script(&self.inner.scripts.scripts, ScriptName::Digest(request.args.at(1)));
             spelled
                 .extend(script.ok().zip(lookup(by_text.as_bytes())).map(|(script, spec)| (at, spec, script)));

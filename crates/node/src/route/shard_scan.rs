@@ -18,7 +18,7 @@ use kvorum_replica::ShardReplica;
 use kvorum_sync::OpId;
 use std::collections::BTreeSet;
 
-/// What is wanted of the keys.
+/// The kind of scan.
 pub(super) enum ShardScan {
     Page {
         after: Option<Bytes>,
@@ -31,7 +31,7 @@ pub(super) enum ShardScan {
     /// The key that a cursor names.
     Behind(Cursor),
     Count,
-    /// Any key, from these dice.
+    /// A random key, chosen with this seed.
     RandomKey {
         seed: u64,
     },
@@ -42,13 +42,13 @@ pub(super) struct Seen {
     tree: Tree,
     snapshot: Snapshot,
     now_ms: u64,
-    /// Of the last item.
+    /// The time of the shard's last item.
     last_time_ms: u64,
-    /// What a list of keys may take.
+    /// The size limit of a key list, in bytes.
     bytes_max: u64,
 }
 
-/// What a walk found.
+/// The result of a scan.
 struct Walked {
     answer: ForwardReply,
     /// The latest expiry that hid a key.
@@ -92,14 +92,14 @@ impl LeaderExecutor<'_> {
             }
         }
         if is_page && let ForwardReply::Page { next: next @ Some(_), .. } = &walked.answer {
-            // A scan asks here, whatever node its client is connected to.
+            // Remember the cursor: any gateway node resolves unknown cursors at the leader.
             let index = Place { shard: self.shard.index, after: next.clone() };
             self.node.inner.cursors.lock().give(self.shard.namespace, &index);
         }
         walked.answer
     }
 
-    /// The shard as it is now, by this time.
+    /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.
     fn seen(&self, replica: &ShardReplica, now_ms: u64) -> Seen {
         Seen {
             tree: replica.tree().clone(),
@@ -110,7 +110,8 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// The result relies on an expiry by a time that no item carries: one that does.
+    /// Proposes an item that carries the current time, for a result that depends on an expiry later than the
+    /// last item.
     pub(super) fn carry_time(&self) -> Result<InFlight, NotExecuted> {
         self.at_leader(|replica, fetching, turn, out| {
             let rests = Rests { wanted: true, on_time: true, ..Rests::default() };
@@ -129,7 +130,7 @@ pub(super) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
 }
 
 impl ShardScan {
-    /// Blocks.
+    /// Runs the scan. Blocks.
     fn walk(self, seen: &Seen) -> Result<Walked> {
         let (hidden, tree) = (BTreeSet::new(), &seen.tree);
         let mut walk = Walk::new(&seen.snapshot, Mode::Strong, seen.now_ms, &hidden);

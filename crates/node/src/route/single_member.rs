@@ -1,5 +1,5 @@
-//! What this node does without the others: everything, as long as it keeps everything alone; else commands over several shards as one, where it
-//! is the only member of the groups of all of them.
+//! Execution without other nodes: all commands in standalone mode, and atomic multi-shard commands when this
+//! node has the only replica of each shard.
 
 use super::dispatch::Served;
 use super::retry::{Attempt, Kind, Next, Setback, TIMEOUT_MS};
@@ -15,28 +15,28 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 
-/// The members of some shards.
+/// Which nodes have replicas of a set of shards.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Members {
     /// Only this node.
     Us,
-    /// Others, too.
+    /// Other nodes as well.
     Others,
-    /// That will be known soon.
+    /// Not known yet.
     None,
 }
 
 /// Where the commands of a namespace are executed.
 pub(super) enum ExecutionSite {
-    /// This node, without others. It may be otherwise as soon as it is tried.
+    /// On this node, in standalone mode. The mode may change before execution starts.
     Standalone,
-    /// Members of groups, or replicas.
+    /// On the replicas of the shards.
     Members,
-    /// It is not known, and there is no more time to wait for it: surely nothing was executed.
+    /// The site was still unknown at the deadline. Nothing was executed.
     None(ErrorReply),
 }
 
-/// The shards that requests touch as one, and those of watched keys, each once.
+/// Returns the distinct shards of the requests and the watched keys.
 pub(super) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched: &Watched) -> Vec<ShardId> {
     let mut shards = Vec::new();
     for request in requests {
@@ -83,7 +83,8 @@ impl Router<'_> {
         }
     }
 
-    /// As [`Router::way`], of all namespaces that a transaction touches: alone if that is so of all of them.
+    /// Like [`Router::way`], for all namespaces of a transaction. The result is standalone only if all of
+    /// them are.
     pub(super) async fn way_of_all(&self, requests: &[Request<'_>], watched: &Watched) -> ExecutionSite {
         let touched = requests.iter().filter(|request| !matches!(request.spec.run, Run::Answer(_)));
         let touched = touched.map(|request| request.namespace);
@@ -137,7 +138,7 @@ impl Router<'_> {
         transaction_of_groups(&self.node.inner.local, session, requests, watched, &mut carry_out)
     }
 
-    /// Executes requests as one; `None` if others have members of these shards.
+    /// Executes requests atomically, or returns `None` if other nodes have replicas of these shards.
     pub(super) async fn execute_alone(
         &self,
         session: &mut Session,
@@ -156,8 +157,8 @@ impl Router<'_> {
                     }
                 }
                 Members::Us => {
-                    // If it is not so under the latches, it has not begun to lead, or is about to
-                    // become replicated.
+                    // This fails under the latches if the node does not lead yet, or the shards are about to
+                    // get other replicas.
                     if let Ok(done) = self.execute_own(session, requests, watched) {
                         match settle(session, done).await {
                             Some(served) => return Some(served),
@@ -176,8 +177,8 @@ impl Router<'_> {
     }
 }
 
-/// Waits until the outcome may be released; `None`: what was missing was read, and it is executed
-/// again.
+/// Waits until the outcome may be sent. Returns `None` if missing data was read and the transaction must be
+/// retried.
 pub(super) async fn settle(session: &mut Session, done: Transaction) -> Option<Served> {
     let served = match done.outcome {
         Outcome::Done(replies) => Served::Done(replies),

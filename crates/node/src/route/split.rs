@@ -1,4 +1,4 @@
-//! From the commands of a buffer to parts, one for each shard that they touch, and back from the parts' replies to the buffer's.
+//! Splits the commands of a buffer into one part per shard, and merges the parts' replies.
 
 use super::forward_codec::CommandOutcome;
 use crate::limits::KEYS_AS_ONE_MAX;
@@ -11,14 +11,14 @@ use kvorum_model::{
 };
 use smallvec::SmallVec;
 
-/// A command, or what of it concerns one shard.
+/// A command, or the portion of it that concerns one shard.
 #[derive(Debug, Clone)]
 pub(crate) struct Piece<'r> {
-    /// The place of its request.
+    /// The index of its request.
     pub(crate) at: usize,
     pub(crate) spec: &'static CommandSpec,
     pub(crate) words: SmallVec<[&'r [u8]; 4]>,
-    /// Which of the request's keys it has; of all of them where it is the whole request, and then this is empty.
+    /// The indexes of its keys among those of the request. Empty if the piece is the whole request.
     keys: SmallVec<[usize; 4]>,
 }
 
@@ -28,14 +28,14 @@ impl Piece<'_> {
     }
 }
 
-/// What one shard has to do, in the order of the buffer.
+/// The pieces for one shard, in buffer order.
 #[derive(Debug)]
 pub(crate) struct Part<'r> {
     pub(crate) shard: ShardId,
     pub(crate) pieces: SmallVec<[Piece<'r>; 2]>,
 }
 
-/// A buffer's commands, cut.
+/// A buffer's commands, split by shard.
 #[derive(Debug)]
 pub(crate) struct Parts<'r> {
     pub(crate) parts: Vec<Part<'r>>,
@@ -46,7 +46,7 @@ pub(crate) struct Parts<'r> {
 #[derive(Debug)]
 pub(crate) struct Merging {
     slots: Vec<Slot>,
-    /// What the values in one reply may have, all together.
+    /// The limit on the total size of the values in one reply.
     pub(crate) reply_bytes_max: u64,
 }
 
@@ -54,28 +54,28 @@ pub(crate) struct Merging {
 enum Slot {
     /// A request that goes to one shard as it is, or was answered.
     Whole(Option<Reply>),
-    /// A request that was cut; of so many pieces nothing is known yet.
-    /// `done`: something was written.
+    /// A request that was split. `missing` is the number of pieces without an outcome, and `done` says
+    /// whether something was written.
     Cut { missing: usize, merged: Merged, failed: Option<Failure>, done: bool, messages: Vec<Publication> },
 }
 
 #[derive(Debug)]
 enum Merged {
     Sum(i64),
-    /// With the bytes of what is known of it.
+    /// The replies per key, and their size so far in bytes.
     List(Vec<Reply>, u64),
 }
 
-/// Why a request that was cut has no reply of its own.
+/// Why a split request failed.
 #[derive(Debug)]
 enum Failure {
     Error(ErrorReply),
-    /// A piece was surely not executed.
+    /// A piece was certainly not executed.
     NotDone(ErrorReply),
     Unknown(ErrorReply),
 }
 
-/// How the replies of a cut command are put together.
+/// How the replies of a split command are merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cut {
     Never,
@@ -83,7 +83,8 @@ enum Cut {
     List,
 }
 
-/// The table says it in the words that cluster clients go by. What is to be done as one is not cut.
+/// Returns how a command is split, following the command tips that cluster clients use. Commands that must be
+/// atomic are never split.
 fn cut_of(spec: &CommandSpec) -> Cut {
     let says = |tip: &str| spec.tips.contains(&tip);
     match (says("request_policy:multi_shard"), says("response_policy:agg_sum")) {
@@ -94,7 +95,7 @@ fn cut_of(spec: &CommandSpec) -> Cut {
 }
 
 impl<'r> Parts<'r> {
-    /// Cuts the requests: those with keys, and those whose reply follows from their words.
+    /// Splits requests by shard. Those that need no data get their replies immediately.
     pub(crate) fn of(requests: &[Request<'r>]) -> Parts<'r> {
         let merging = Merging { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
         let shards = requests.first().map_or(0, |first| first.namespace.shards().into());
@@ -139,7 +140,7 @@ impl<'r> Parts<'r> {
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
     }
 
-    /// Adds a key to the request's piece for its shard; answers whether that is a new one.
+    /// Adds a key to the request's piece for its shard, and returns whether a new piece was created.
     fn add_key(
         &mut self,
         at: usize,
@@ -169,8 +170,8 @@ impl<'r> Parts<'r> {
 }
 
 impl Merging {
-    /// Takes the outcome of a piece. `Again` is final here: `refusal` says that the piece was
-    /// surely not executed.
+    /// Records the outcome of a piece. `Again` is final here: `refusal` supplies the error that says it was
+    /// not executed.
     pub(crate) fn add(
         &mut self,
         piece: &Piece<'_>,
@@ -242,7 +243,7 @@ impl Merging {
         self.slots.len()
     }
 
-    /// What the replies take that are known.
+    /// Returns the size of the known replies, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = |slot: &Slot| match slot {
             Slot::Whole(reply) => reply.as_ref().map_or(0, Reply::value_bytes),
@@ -296,12 +297,13 @@ impl Slot {
     }
 }
 
-/// Where a script is executed that names no keys. In a namespace of one shard it may use all.
+/// Returns the shard that executes a script without keys. In a single-shard namespace the script may use any
+/// key.
 pub(crate) fn without_keys(namespace: NamespaceId) -> ShardId {
     shard_of(namespace, b"")
 }
 
-/// The reply to a command whose words name no key: mostly what it finds wrong with them.
+/// Returns the reply to a command that names no key, which is usually an argument error.
 pub(crate) fn without_key(request: &Request<'_>) -> Reply {
     let (mut effects, now_ms) = (Effects::new(), 0);
     let reply = match request.spec.run {
@@ -319,7 +321,7 @@ pub(crate) fn without_key(request: &Request<'_>) -> Reply {
     }
 }
 
-/// What a command sees where there is no shard.
+/// The view of a command that has no shard.
 struct NoKeys;
 
 impl View for NoKeys {
@@ -332,7 +334,7 @@ impl View for NoKeys {
     }
 }
 
-/// The error for what would have to be done as one over several shards.
+/// Returns the error for an atomic operation that spans several shards.
 pub(crate) fn cross_shard() -> ErrorReply {
     ErrorReply::new("CROSSSLOT Keys in request don't hash to the same shard, and this is to be done as one")
 }

@@ -1,4 +1,4 @@
-//! `WAIT` and `WAITAOF`: how many have what a connection wrote.
+//! `WAIT` and `WAITAOF`: count the replicas that have a connection's writes.
 
 use super::detached::Detached;
 use super::forward_codec::{ForwardReply, Work};
@@ -14,23 +14,22 @@ use kvorum_sync::Holders;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the next question waits when no answer came to the last one, in milliseconds.
+/// The pause before retrying an unsuccessful query, in milliseconds.
 const PAUSE_MS: u64 = 50;
 
 /// The replicas that have synced everything that a connection has written to strong namespaces and
 /// knows the outcome of.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
-    /// Whether the leaders of the shards have it; of a standalone node, whether it does.
+    /// Whether the shards' leaders, or the standalone node, have the writes.
     pub local: bool,
-    /// How many other members of each shard have it, at least.
+    /// The minimum number of other replicas per shard that have the writes.
     pub replicas: u64,
 }
 
 impl Node {
-    /// Waits until as many replicas have the connection's writes as are wanted, or `within` is over
-    /// (`None`: however long it takes). Answers which have them then. A standalone node has no
-    /// replicas, and waits for none.
+    /// Waits until the `wanted` replicas have the connection's writes or `within` has elapsed (`None` for no
+    /// limit), and returns the replicas that have them. A standalone node has no replicas and waits for none.
     pub async fn held(&self, session: &Session, wanted: Held, within: Option<Duration>) -> Held {
         let Some(cluster) = self.inner.cluster.get() else {
             return self.held_alone(session, wanted.local, within).await;
@@ -45,9 +44,8 @@ impl Node {
         self.held_by_all(cluster, session, wanted, deadline).await
     }
 
-    /// For a connection that wrote while this node was standalone: the nodes that have its writes
-    /// as long as the shards are not replicated, if that is enough or the time is over; `None` once
-    /// they are.
+    /// Handles a connection that wrote while this node was standalone. While the shards are not replicated,
+    /// returns the local state once it suffices or the time is up. Returns `None` once they are replicated.
     async fn held_until_replicated(
         &self,
         cluster: &Arc<Cluster>,
@@ -71,7 +69,7 @@ impl Node {
 
     /// The replicas that have the connection's writes now.
     pub async fn held_now(&self, session: &Session) -> Held {
-        // Nothing is wanted: the only wait is for the leaders' answers.
+        // With nothing wanted, this waits only for the leaders' replies.
         self.held(session, Held::default(), Some(Duration::from_millis(TIMEOUT_MS))).await
     }
 
@@ -84,7 +82,7 @@ impl Node {
         let sequence = session.written.sequence;
         if wants_local && let Some(commit) = crate::execute::commit(&self.inner, sequence, Durability::Synced)
         {
-            // A failed sync leaves it where it is: not held.
+            // After a failed sync the writes are simply reported as not held.
             let _ = match within {
                 Some(within) => tokio::time::timeout(within, commit.durable()).await.ok(),
                 None => Some(commit.durable().await),
@@ -106,7 +104,7 @@ impl Node {
         let wanted = Holders { leader: wanted.local, others };
         let mut shards = session.written.shards.clone();
         if session.written.sequence > 0 {
-            // It is not known which of them it wrote to before groups kept them.
+            // It is not known which shards the connection wrote to in standalone mode, so check them all.
             for (shard, op) in cluster.transferred.get().into_iter().flatten() {
                 shards.entry(*shard).or_insert(op.version());
             }
@@ -129,7 +127,8 @@ impl Node {
 }
 
 impl Router<'_> {
-    /// The replicas that hold an item of a shard; `None` if the shard is not there any more.
+    /// Waits for the `wanted` replicas to have an item, and returns those that do. Returns `None` if the
+    /// shard no longer exists.
     async fn held(
         &self,
         shard: ShardId,
@@ -142,11 +141,11 @@ impl Router<'_> {
             let kept = self.node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped())?;
             let left = deadline_ms.map_or(TIMEOUT_MS, |deadline| deadline.saturating_sub(millis()));
             let work = Work::Held { op, wanted };
-            // The leader is asked anew now and then: it may be another one.
+            // Repeat the request periodically, because the leader may change.
             let asked = self.ask_within(left.min(TIMEOUT_MS), shard, kept.id, Kind::Read, &work, None).await;
             match asked {
                 Asked::ForwardReply(ForwardReply::Held(held)) => last = held,
-                // The same question at once would bring the same answer.
+                // An immediate retry would get the same result.
                 _ => self.pause(PAUSE_MS.min(left)).await,
             }
             let is_enough = last.others >= wanted.others && (last.leader || !wanted.leader);

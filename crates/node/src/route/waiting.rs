@@ -1,5 +1,4 @@
-//! Commands that are ready to be executed at this node's own replicas, until the thread that they came
-//! to has seen to all that is ready.
+//! Queues the commands for this node's replicas until their thread has processed all ready input.
 
 use super::forward_batch::ForwardBatch;
 use super::forward_codec::ForwardReply;
@@ -10,38 +9,38 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// Threads that gather apart from each other.
+/// The number of independent per-thread queues.
 const STRIPES: usize = 64;
 
-/// What is ready, thread by thread.
+/// The queued commands of each thread.
 pub(crate) struct Batcher {
     pub(super) stripes: [Mutex<Stripe>; STRIPES],
 }
 
 #[derive(Default)]
 pub(super) struct Stripe {
-    /// As many as connections and calls are served at one time.
+    /// Bounded by the number of connections and calls served concurrently.
     pub(super) waiting: Vec<Waiting>,
-    /// Will execute them once this thread has seen to all that is ready.
+    /// The task that executes the queue once this thread has processed all ready input.
     pub(super) executor: Option<JoinHandle<()>>,
 }
 
-/// What one connection asks, and where the answers go: one for each part.
+/// One connection's batch, and the channel for its replies, one per part.
 pub(super) struct Waiting {
-    /// The node that the connection is at.
+    /// The connection's gateway node.
     pub(super) from: StoreId,
     pub(super) asks: ForwardBatch,
     pub(super) until: Moment,
     pub(super) answers: oneshot::Sender<Answers>,
 }
 
-/// The answers to what one connection asks, and what they waited for.
+/// The replies to one connection's batch, and their wait times.
 pub(super) struct Answers {
     /// One for each part.
     pub(super) all: Vec<ForwardReply>,
-    /// When everything was executed that needs nothing from the disk; `None`: nothing was.
+    /// When the commands that needed no disk read were executed, or `None` if none were.
     pub(super) executed_at: Option<Moment>,
-    /// For how long the rest was read from the disk.
+    /// The time that the other commands spent on disk reads.
     pub(super) read_micros: u64,
 }
 

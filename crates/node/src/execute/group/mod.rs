@@ -1,9 +1,12 @@
-//! The evaluation of commands at the leader of a shard's group, under the shard's latch: commands
-//! become replies, *items* (what the group stores) and what each reply rests on.
+//! Evaluates commands on the leader of a shard, under the shard's latch. The result is the replies, the
+//! *items* to replicate, and the dependencies of each reply.
 //!
-//! - The writes of one buffer make one item, until a key is written a second time or the item is full: that write opens the next one.
-//! - A command that reads what is pending names it: its item does, or, if it has no effects, its reply waits for it.
-//! - A reply that rests on an expiry after the time of the shard's last item waits for an item that carries the time.
+//! - The writes of one buffer form one item until a key is written twice or the item is full. That write
+//!   opens the next item.
+//! - A command that reads a pending item depends on it: its own item lists the dependency or, if it has no
+//!   effects, its reply waits.
+//! - A reply that depends on an expiry later than the time of the shard's last item waits for an item that
+//!   carries the time.
 
 mod site;
 #[cfg(test)]
@@ -30,33 +33,33 @@ use site::LeaderSite;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 
-/// Keys that commands put into one item before the next one is opened. A single command may have
-/// more: it is stored as one.
+/// The number of keys at which an item is closed. A single command may exceed it, because it is stored
+/// atomically.
 const ITEM_KEYS_MAX: usize = 1024;
 
-/// Bytes of effects, likewise.
+/// The size of effects at which an item is closed.
 const ITEM_BYTES_MAX: usize = 1 << 20;
 
-/// Words of commands after which the shard's latch is given back, so that others get their turn:
-/// some milliseconds.
+/// The number of command words after which the shard's latch is released for other connections. This takes a
+/// few milliseconds.
 const HOLD_WORDS_MAX: usize = 8_192;
 
-/// What an evaluation asks of the member that leads.
+/// The state of the leading replica that an evaluation needs.
 pub(crate) trait Leader {
-    /// Whether an item in the tree is known to be committed. What is not may yet be cancelled.
+    /// Returns whether an item in the tree is known to be committed. Other items may still be cancelled.
     fn is_committed(&self, op: OpId) -> bool;
     /// All items that are not known to be committed.
     fn pending(&self) -> Ops;
     /// The last clear that is not known to be committed.
     fn pending_clear(&self) -> Option<OpId>;
-    /// The time that the shard's last item carries, Unix milliseconds; 0 if it is above the shard's
-    /// time, as that of a wrong clock.
+    /// Returns the time of the shard's last item in Unix milliseconds, or 0 if it is later than the shard's
+    /// time, as with a wrong clock.
     fn last_time_ms(&self, now_ms: u64) -> u64;
-    /// Up to here tombstones may never have come to the tree.
+    /// Returns the op id up to which the tree may never have received tombstones.
     fn without_tombstones(&self) -> OpId;
 }
 
-/// What commands are evaluated on: the newest state of a shard, pending items included.
+/// The state that commands are evaluated on: the newest state of a shard, including pending items.
 pub(crate) struct EvalContext<'g> {
     pub(crate) leader: &'g dyn Leader,
     pub(crate) tree: &'g Tree,
@@ -70,28 +73,28 @@ pub(crate) struct EvalContext<'g> {
     pub(crate) fetched: &'g Fetched,
     pub(crate) seeds: &'g Seeds,
     pub(crate) tools: Tools<'g>,
-    /// Why nothing is taken but what deletes, if so.
+    /// If set, only deletes are accepted, and other writes fail with this error.
     pub(crate) full: Option<&'g Error>,
-    /// What the replies to the commands before take, in bytes.
+    /// The size of the replies to the preceding commands, in bytes.
     pub(crate) replied_bytes: u64,
 }
 
-/// Op ids, each once.
+/// A list of distinct op ids.
 pub(crate) type Ops = SmallVec<[OpId; 4]>;
 
-/// What is to be stored as one.
+/// A set of changes that is stored atomically.
 #[derive(Debug, Default)]
 pub(crate) struct Item<'r> {
-    /// Everything is deleted first.
+    /// Whether the shard is cleared before the effects are applied.
     pub(crate) clears: bool,
-    /// No key twice.
+    /// At most one effect per key.
     pub(crate) effects: Vec<Effect<'r>>,
-    /// Of expanded collections, whose metadata entries are among `effects`.
+    /// Changes to expanded collections, whose metadata entries are among `effects`.
     pub(crate) elements: ElementChanges<'r>,
     pub(crate) record: Option<IdempotencyRecord>,
-    /// Items that were pending when it was evaluated on top of them.
+    /// The pending items that this item depends on.
     pub(crate) reads: Ops,
-    /// What its effects and elements take.
+    /// The size of the effects and elements, in bytes.
     pub(crate) bytes: usize,
 }
 
@@ -99,34 +102,34 @@ pub(crate) struct Item<'r> {
 #[derive(Debug)]
 pub(crate) struct Evaluated {
     pub(crate) reply: Reply,
-    /// The item that holds its effects. Without effects the reply waits for what all replies
-    /// without effects rest on.
+    /// The index of the item that holds the command's effects. Without effects, the reply waits for the
+    /// dependencies shared by all such replies.
     pub(crate) item: Option<usize>,
 }
 
-/// What the replies without effects rest on, all together.
+/// The combined dependencies of all replies without effects.
 #[derive(Debug, Default)]
 pub(crate) struct Rests {
-    /// Whether there are any.
+    /// Whether there are any such replies.
     pub(crate) wanted: bool,
     pub(crate) ops: Ops,
-    /// The item by which a request with an idempotency key was executed, when it came before.
+    /// The item that already executed a retried request with an idempotency key.
     pub(crate) met: Option<OpId>,
     /// An item must carry the time, because a reply treated something as expired that had not
     /// expired at the time of the last item.
     pub(crate) on_time: bool,
 }
 
-/// What came of commands that are executed one by one.
+/// The result of evaluating commands outside a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Commanded<'r> {
-    /// Of the commands up to where it stopped.
+    /// The replies to the commands that were evaluated.
     pub(crate) done: Vec<Evaluated>,
     pub(crate) items: Vec<Item<'r>>,
     pub(crate) rests: Rests,
     /// What the next command needs first.
     pub(crate) stopped: Option<Needs>,
-    /// What the replies take.
+    /// The size of the replies, in bytes.
     pub(crate) reply_bytes: u64,
 }
 
@@ -134,7 +137,7 @@ pub(crate) struct Commanded<'r> {
 pub(crate) type Command<'r> = (&'static CommandSpec, Args<'r>);
 
 impl Item<'_> {
-    /// Everything in the shard is deleted.
+    /// Returns an item that deletes everything in the shard.
     pub(crate) fn clear() -> Item<'static> {
         Item { clears: true, ..Item::default() }
     }
@@ -171,7 +174,7 @@ impl<'g> EvalContext<'g> {
     }
 }
 
-/// Evaluates commands one by one. `idempotency_key`: the place of the one that has it, and the key
+/// Evaluates commands individually. `idempotency_key` is the index of the command that has one, and the key
 /// of its record.
 pub(crate) fn commands<'r>(
     context: &EvalContext<'_>,
@@ -198,8 +201,8 @@ pub(crate) fn commands<'r>(
     Commanded { done, items, rests, stopped, reply_bytes }
 }
 
-/// Evaluates commands as one, unless a watched key has changed. Answers the item to be stored, if
-/// they have changed something, else what the outcome rests on.
+/// Evaluates commands as a transaction, unless a watched key has changed. Returns the outcome with the item
+/// to store if anything changed, or else with the outcome's dependencies.
 pub(crate) fn transaction<'r>(
     context: &EvalContext<'_>,
     list: &[Command<'r>],
@@ -214,7 +217,7 @@ pub(crate) fn transaction<'r>(
     (transacted, item, rests)
 }
 
-/// Watches keys. Answers what they were, and what that rests on; or what is to be read first.
+/// Watches keys. Returns their states and the dependencies of those, or what must be read first.
 pub(crate) fn watch(
     context: &EvalContext<'_>,
     keys: &[&[u8]],

@@ -1,5 +1,5 @@
-//! The leader's side of an evaluation: what a reply rests on are items that may yet be cancelled,
-//! and effects become items.
+//! The execution site on a shard's leader: replies depend on items that may still be cancelled, and effects
+//! become items.
 
 use super::{EvalContext, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item, Leader, Ops, Rests, add, next_after};
 use crate::codec::reply_bytes;
@@ -24,21 +24,21 @@ use std::cell::{Cell, RefCell};
 /// A shard that this node leads.
 pub(crate) struct LeaderSite<'g, 'r> {
     context: &'g EvalContext<'g>,
-    /// What was read since the last reply or item that rests on it.
+    /// The read dependencies not yet assigned to a reply or an item.
     read: NotCertain,
     items: Vec<Item<'r>>,
-    /// The op id of the item that takes effects now, and that of the one after it.
+    /// The op id of the open item, and that of the next one.
     open: Option<OpId>,
     next: OpId,
     /// The item that has the effects of the last command.
     last_item: Option<usize>,
     rests: Rests,
-    /// What effects and replies take.
+    /// The sizes of the effects and the replies, in bytes.
     effect_bytes: u64,
     reply_bytes: u64,
 }
 
-/// What may yet turn out otherwise.
+/// Read dependencies that are not final yet.
 #[derive(Default)]
 struct NotCertain {
     /// Items not known to be committed.
@@ -47,7 +47,7 @@ struct NotCertain {
     expired_at: Cell<u64>,
     /// Whether the last command has read something that is in flight.
     in_flight: Cell<bool>,
-    /// The item that remembers the request.
+    /// The item that holds the request's idempotency record.
     met: Cell<Option<OpId>>,
 }
 
@@ -66,8 +66,8 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
     }
 
-    /// Whether one batch takes no more. After a clear, commands that find a key absent rest on its
-    /// item: those of the next batch see it in the tree.
+    /// Returns whether the batch accepts no more commands. A clear ends the batch: commands that then find a
+    /// key absent depend on its item, which the next batch sees in the tree.
     pub(super) fn is_full(&self) -> bool {
         let has_cleared = self.items.last().is_some_and(|item| item.clears);
         has_cleared || self.effect_bytes >= self.context.tools.limits.batch_bytes_max
@@ -78,24 +78,25 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         self.last_item
     }
 
-    /// The items to be stored, what the replies without effects rest on, and what all replies take.
+    /// Returns the items to store, the dependencies of the replies without effects, and the size of all
+    /// replies.
     pub(super) fn into_parts(self) -> (Vec<Item<'r>>, Rests, u64) {
         (self.items, self.rests, self.reply_bytes)
     }
 
-    /// The item of a transaction; if it has none, what its outcome rests on.
+    /// Returns the item of a transaction or, if it has none, the dependencies of its outcome.
     pub(super) fn into_item(mut self) -> (Option<Item<'r>>, Rests) {
         let item = self.items.pop();
         if item.is_none() {
             self.rest(false);
-            // It would wait for its own changes, which were refused.
+            // Otherwise the transaction would wait for its own changes, which were refused.
             self.rests.ops.retain(|op| *op != self.context.next);
         }
         (item, self.rests)
     }
 
-    /// Has replies without effects rest on what was read. `labelled`: the reply says itself that
-    /// something is in flight.
+    /// Adds what was read to the dependencies of the replies without effects. `labelled` means that the reply
+    /// itself reports pending writes and need not wait for them.
     pub(super) fn rest(&mut self, labelled: bool) {
         let (ops, expired_at) = (self.read.ops.take(), self.read.expired_at.take());
         self.rests.wanted = true;
@@ -107,8 +108,8 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         if expired_at > leader.last_time_ms(now_ms) {
             self.rests.on_time = true;
         } else if expired_at > 0 && next.serial() > 1 {
-            // Carried by an item that may be in flight still: no item's time is later than the last
-            // one's.
+            // The time is carried by an item that may still be in flight. Depend on the last item, whose time
+            // is the latest.
             let last = OpId::new(next.epoch(), next.serial() - 1);
             if !leader.is_committed(last) {
                 add(&mut self.rests.ops, last);
@@ -116,7 +117,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
     }
 
-    /// Why effects can't be stored, if so.
+    /// Fails if the effects cannot be stored.
     fn check(
         &self,
         effects: &[Effect<'_>],
@@ -132,7 +133,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
     }
 
-    /// Takes a command's effects into the open item or another one.
+    /// Adds a command's effects to the open item, or to a new one.
     fn take(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
         let namespace = self.context.namespace;
         let written = |key| overlay.version(namespace, key);
@@ -171,7 +172,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
 }
 
 impl Item<'_> {
-    /// Notes what it rests on beside itself.
+    /// Adds `ops` to the item's dependencies, except its own op id.
     fn read(&mut self, ops: Ops, own: OpId) {
         ops.into_iter().filter(|op| *op != own).for_each(|op| add(&mut self.reads, op));
     }
@@ -207,7 +208,7 @@ impl Site for LeaderSite<'_, '_> {
     fn rest_on(&self, read: Read<'_>) {
         let (known, leader) = (&self.read, self.context.leader);
         let expired_at = |at: u64| known.expired_at.set(known.expired_at.get().max(at));
-        // A clear may have taken away what was not found.
+        // An absent key may have been removed by a pending clear.
         let absence = || leader.pending_clear().into_iter().for_each(|clear| known.add(clear, leader));
         match read {
             Read::Entry { version, is_value, .. } => {
@@ -303,7 +304,7 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
     }
 
     fn clear(_evaluation: &mut Evaluation<'_, 'r, Self>, _namespace: NamespaceId) -> Result<(), Stop> {
-        // All shards are emptied at once, each as a whole.
+        // A flush is sent to each shard as a separate clear request.
         Err(not_of_one_shard("flushdb"))
     }
 

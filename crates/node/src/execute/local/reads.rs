@@ -1,4 +1,4 @@
-//! What commands see of the node's own trees, and what their replies rest on.
+//! How commands read the node's own trees, and how the dependencies of their replies are tracked.
 
 use super::super::site::{AllSeen, Read, Site};
 use super::{LocalSite, stamp};
@@ -56,7 +56,7 @@ impl Site for LocalSite<'_> {
         if namespace.mode() == Mode::Available {
             return stamp(self.local, &self.stamp);
         }
-        // Only a command that writes asks, and its shards are latched.
+        // Only writes call this, and their shards are latched.
         let writer = self.latches.get(self.known.shard_of(namespace, key));
         writer.map_or(0, |writer| writer.next(rewritten_at))
     }
