@@ -1,7 +1,8 @@
-//! The audit log: who logged in, what was refused, and what administrators changed, as JSON lines.
+//! The audit log: logins, denied requests and administrative changes, written as JSON lines.
 //!
-//! A thread of its own writes them, behind a bounded queue. If the disk is full or slow, events are dropped and counted: no command waits for the
-//! audit log, or is refused because of it. Values, passwords, hashes and unknown user names are never part of an event.
+//! A dedicated thread writes the events from a bounded queue. If the disk is full or slow, events are dropped
+//! and counted: no command waits for the audit log or fails because of it. Events never contain values,
+//! passwords, hashes or unknown user names.
 
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -15,10 +16,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Events that wait to be written.
+/// The maximum number of events waiting to be written.
 const QUEUE_MAX: usize = 8192;
 
-/// Bytes of a name in an event.
+/// The maximum length of a name in an event, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
 /// Where the audit log is written.
@@ -33,27 +34,28 @@ pub enum AuditTarget {
     Off,
 }
 
-/// Makes the audit log open its file again, as after a rotation. Clones refer to the same one.
+/// A handle that makes the audit log reopen its file, for example after log rotation. Clones refer to the
+/// same log.
 #[derive(Debug, Clone, Default)]
 pub struct AuditReopen(Arc<AtomicBool>);
 
 impl AuditReopen {
-    /// The next event goes to a newly opened file.
+    /// Requests that the file be reopened before the next event is written.
     pub fn reopen(&self) {
         self.0.store(true, Relaxed);
     }
 }
 
-/// An event while it is put together.
+/// An audit event under construction.
 pub(crate) struct Event(Map<String, Value>);
 
 impl Event {
-    /// `name`: one of the events that the documentation lists.
+    /// Creates an event. `name` must be one of the event names listed in the documentation.
     pub(crate) fn new(name: &'static str) -> Event {
         Event(Map::from_iter([("event".to_owned(), name.into())]))
     }
 
-    /// Adds a field. Of long names only the beginning is kept.
+    /// Adds a string field. Long values are truncated.
     pub(crate) fn with(mut self, field: &'static str, value: impl AsRef<[u8]>) -> Event {
         let value = value.as_ref();
         let value = value.get(..NAME_BYTES_MAX).unwrap_or(value);
@@ -79,7 +81,7 @@ pub(crate) struct Audit {
 type Line = (Duration, Map<String, Value>);
 
 impl Audit {
-    /// Starts to write. The file is opened now, so that a wrong path is noticed at the start.
+    /// Starts the writer thread. The file is opened immediately, so that a wrong path is detected at startup.
     pub(crate) fn start(target: &AuditTarget, node: &str, reopen: AuditReopen) -> io::Result<Audit> {
         let lost = Arc::<AtomicU64>::default();
         let to = match target {
@@ -98,7 +100,7 @@ impl Audit {
         Ok(Audit { queue: Some(queue), lost, writer: Mutex::new(Some(writer)) })
     }
 
-    /// Takes an event. Never waits.
+    /// Queues an event. Never blocks.
     pub(crate) fn add(&self, event: Event) {
         let Some(queue) = &self.queue else { return };
         if queue.try_send((crate::time::since_epoch(), event.0)).is_err() {
@@ -106,14 +108,14 @@ impl Audit {
         }
     }
 
-    /// Events that were not written.
+    /// Returns the number of events that could not be written.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Relaxed)
     }
 }
 
 impl Drop for Audit {
-    /// Writes what waits.
+    /// Waits until the queued events have been written.
     fn drop(&mut self) {
         self.queue = None;
         if let Some(writer) = self.writer.lock().take() {
@@ -123,11 +125,11 @@ impl Drop for Audit {
 }
 
 struct Writer {
-    /// The file, and whether it is open; `None`: the normal log.
+    /// The path of the file and its handle, if it is open. `None` means that events go to the normal log.
     to: Option<(PathBuf, Option<File>)>,
     node: String,
     lost: Arc<AtomicU64>,
-    /// How many lost events the log tells of.
+    /// The number of lost events that have already been reported in the log.
     told: u64,
     reopen: AuditReopen,
 }
@@ -150,13 +152,13 @@ impl Writer {
         }
     }
 
-    /// Writes a line as a whole.
+    /// Writes an event as one complete line.
     fn write(&mut self, time: Duration, event: Map<String, Value>) -> io::Result<()> {
         let node = match &*self.node {
             "" => String::new(),
             name => format!("\"node\":{},", Value::from(name)),
         };
-        // An event has at least its name, so its text goes on behind the brace.
+        // An event has at least its name, so there is always a field after the opening brace.
         let event = Value::Object(event).to_string();
         let rest = event.get(1..).unwrap_or_default();
         let mut line = format!("{{\"time\":\"{}\",{node}{rest}", stamp(time));
@@ -180,10 +182,10 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// A time in UTC as `2026-12-18T03:20:11.482Z`.
+/// Formats a time in UTC, such as `2026-12-18T03:20:11.482Z`.
 fn stamp(time: Duration) -> String {
     let (days, rest) = (time.as_secs() / 86_400, time.as_secs() % 86_400);
-    // The calendar repeats every 400 years, which are counted from a first of March: then leap days are last.
+    // The calendar repeats every 400 years. Years start on March 1 here, so that leap days come last.
     let shifted = days + 719_468;
     let (era, day) = (shifted / 146_097, shifted % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -237,7 +239,7 @@ mod tests {
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
-    // A full disk, or a file that can't be written, must not stop the server.
+    // A full disk or an unwritable file must not stop the server.
     #[test]
     fn events_that_find_no_place_are_counted() {
         let audit = Audit::start(&AuditTarget::File("/dev/full".into()), "", AuditReopen::default()).unwrap();

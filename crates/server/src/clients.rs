@@ -21,7 +21,7 @@ use tokio::time::Instant;
 /// A connection of the Redis protocol.
 pub(crate) struct Client {
     pub(crate) id: u64,
-    /// The listener that accepted it.
+    /// The listener that accepted the connection.
     pub(crate) endpoint: Endpoint,
     account: Arc<Account>,
     descriptor: RawFd,
@@ -29,7 +29,7 @@ pub(crate) struct Client {
     opened: Instant,
     /// Time of the last input, in milliseconds after `opened`.
     active_ms: AtomicU64,
-    /// Whether the server is executing its commands right now.
+    /// Whether the server is currently executing commands of this client.
     busy: AtomicBool,
     pub(crate) facts: Mutex<Facts>,
     /// Numbers of subscribed channels, patterns and shard channels.
@@ -42,16 +42,16 @@ pub(crate) struct Client {
     known: AtomicBool,
     /// Whether the connection is about to close itself.
     leaving: AtomicBool,
-    /// Whether the client waits for elements.
+    /// Whether the client is blocked waiting for elements.
     pub(crate) blocked: Blocked,
-    /// The names of users in the certificate that the client has shown, if certificates log in.
+    /// The user names in the client's certificate, if certificate authentication is enabled.
     certificate: OnceLock<Vec<String>>,
-    /// Commands that it has sent, and keys that it watches.
+    /// The number of commands that the client has sent, and the number of keys that it watches.
     commands: AtomicU64,
     pub(crate) watched: AtomicUsize,
 }
 
-/// What the client has said about itself, and what it did last.
+/// Connection attributes that the client has set, and its most recent command.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
     pub(crate) name: Bytes,
@@ -60,10 +60,10 @@ pub(crate) struct Facts {
     pub(crate) library_version: Bytes,
     pub(crate) namespace: NamespaceId,
     pub(crate) protocol: u8,
-    /// Commands queued by `MULTI`; `None` outside.
+    /// The number of commands queued by `MULTI`, or `None` outside a transaction.
     pub(crate) queued: Option<usize>,
     pub(crate) last_command: &'static str,
-    /// The trace that its commands belong to; empty: none.
+    /// The id of the trace that the client's commands belong to, or empty if there is none.
     pub(crate) trace: Bytes,
     /// Whether the connection receives all commands (`MONITOR`).
     pub(crate) is_monitor: bool,
@@ -86,7 +86,8 @@ impl Client {
         self.busy.store(false, Relaxed);
     }
 
-    /// Counts commands. Only the connection itself does, so that it need not be one atomic step.
+    /// Adds to the command count. Only the connection itself calls this, so no atomic read-modify-write is
+    /// needed.
     pub(crate) fn add_commands(&self, count: usize) {
         self.commands.store(self.commands.load(Relaxed) + count as u64, Relaxed);
     }
@@ -135,19 +136,20 @@ impl Client {
         self.facts.lock().user.clone()
     }
 
-    /// The names of users in the client's certificate; `None`: it has shown none, or certificates log no user in.
+    /// Returns the user names in the client's certificate, or `None` if the client presented no certificate
+    /// or certificate authentication is disabled.
     pub(crate) fn certificate(&self) -> Option<&[String]> {
         self.certificate.get().map(Vec::as_slice)
     }
 
-    /// Sets these names, before the connection is served.
+    /// Sets the user names from the client's certificate. Called before the connection is served.
     pub(crate) fn set_certificate(&self, names: Option<Vec<String>>) {
         if let Some(names) = names {
             let _ = self.certificate.set(names);
         }
     }
 
-    /// The connection belongs to this user from now on.
+    /// Sets the user that the connection is authenticated as.
     pub(crate) fn set_user(&self, user: Bytes) {
         self.facts.lock().user = user;
     }
@@ -157,12 +159,12 @@ impl Client {
         self.known.store(is_known, Relaxed);
     }
 
-    /// The connection closes itself after its reply, if its user is deleted.
+    /// Sets whether the connection closes itself after sending its reply if its user is deleted.
     pub(crate) fn leaves_itself(&self, leaves: bool) {
         self.leaving.store(leaves, Relaxed);
     }
 
-    /// Ends the connection because of its user's rights.
+    /// Closes the connection because of its user's permissions, unless it is about to close itself.
     pub(crate) fn expel(&self) {
         if !self.leaving.load(Relaxed) {
             self.kill();
@@ -197,8 +199,8 @@ impl Client {
         self.account.peer()
     }
 
-    /// The connection's line in `CLIENT LIST`, without a line end. Only buffers that are in use
-    /// count. `namespaces`: all there are.
+    /// Formats the connection's line in `CLIENT LIST`, without a line terminator. Only buffers in use are
+    /// counted. `namespaces` lists all namespaces.
     pub(crate) fn line(&self, now: Instant, namespaces: &[NamespaceInfo]) -> String {
         let facts = self.facts.lock().clone();
         let mut line = format!(
@@ -217,7 +219,7 @@ impl Client {
         let [input, waiting, unsent] = self.account.parts();
         let total = input + waiting + unsent;
         let [received, sent] = self.account.traffic();
-        // Writing to a String can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             line,
             " age={} idle={} flags={flags} db={} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={waiting} \
@@ -265,7 +267,7 @@ impl Clients {
         self.connections.load(Relaxed)
     }
 
-    /// Open connections of HTTP.
+    /// Returns the number of open HTTP connections.
     pub(crate) fn http_count(&self) -> usize {
         self.count().saturating_sub(self.open.lock().len())
     }
@@ -349,7 +351,8 @@ impl Clients {
         self.open.lock().values().cloned().collect()
     }
 
-    /// Closes connections whose clients have to log in and did not within `limit`: they would take the places of others.
+    /// Closes connections that must authenticate and have not done so within `limit`, because they use up
+    /// connection slots.
     pub(crate) fn close_unknown(&self, limit: Duration, now: Instant) {
         let is_late =
             |client: &&Arc<Client>| !client.known.load(Relaxed) && now.duration_since(client.opened) > limit;
@@ -359,7 +362,7 @@ impl Clients {
     /// Closes connections that have been idle for longer than `limit`.
     pub(crate) fn close_idle(&self, limit: Duration, now: Instant) {
         for client in self.list() {
-            // Subscribers and monitors only receive, so silence says nothing about them.
+            // Subscribers and monitors only receive, so a lack of input does not mean that they are idle.
             let listens = || client.is_subscriber() || client.facts.lock().is_monitor;
             let idle = !client.busy.load(Relaxed) && client.idle(now) > limit && !listens();
             if idle {

@@ -16,9 +16,9 @@ pub(crate) type Set = fn(&mut ServerSettings, &str) -> Result<Option<Durability>
 pub(crate) struct Entry {
     /// Name, in Redis' spelling where Redis has it.
     pub(crate) name: &'static str,
-    /// Its value as text.
+    /// Returns the current value as text.
     pub(crate) get: fn(&Shared) -> String,
-    /// Changes it; `None`: it is set at the start only.
+    /// Changes the value. `None` if the setting can be set only at startup.
     pub(crate) set: Option<Set>,
 }
 
@@ -142,7 +142,7 @@ pub(crate) const TABLE: &[Entry] = &[
     fixed("maxmemory", |_| "0".into()),
     fixed("maxmemory-policy", |_| "noeviction".into()),
     fixed("memory", |shared| shared.node.settings().memory_bytes.to_string()),
-    // A setting of the namespace, which `session::config` reads and changes.
+    // A per-namespace setting, which `session::config` reads and changes.
     live(
         "notify-keyspace-events",
         |shared| {
@@ -213,7 +213,7 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
-    // Both files are read together, which `session::config` does.
+    // The two files must be loaded together, so `session::config` handles changes.
     live(
         files::CERTIFICATE,
         |shared| files::file_in_use(shared, |settings| &settings.certificate_file),
@@ -226,7 +226,7 @@ pub(crate) const TABLE: &[Entry] = &[
     ),
 ];
 
-/// As [`set_bytes`], from 1 MiB to what the node allows.
+/// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`.
 fn set_bytes_upto(
     place: &mut u64,
     text: &str,

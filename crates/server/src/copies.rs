@@ -152,7 +152,7 @@ impl Copies {
         }
     }
 
-    /// Whether the user of a client that has not read a key may learn that it was written.
+    /// Returns whether the user of a client that has not read a key may be notified of writes to it.
     fn may_know(&self, tracker: &Tracker, written: &Publication) -> bool {
         let rights = self.acl.table().rights(&tracker.client.user());
         rights.is_some_and(|rights| rights.may_know(written.namespace(), &written.channel))

@@ -1,4 +1,4 @@
-//! Processor time, as Linux tells it. Other systems tell nothing.
+//! CPU usage as reported by Linux. It is not available on other systems.
 
 /// The unit of `/proc/stat` and `/proc/*/stat` on every Linux that Rust's standard library supports.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -12,7 +12,7 @@ pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
     Some((seconds()?, seconds()?))
 }
 
-/// Processor time up to now, on the cores that this program may run on.
+/// Cumulative CPU time on the cores that this process may run on.
 #[derive(Clone, Copy)]
 pub(crate) struct Used {
     pub(crate) cores: usize,
@@ -27,7 +27,7 @@ pub(crate) fn used() -> Option<Used> {
     Some(Used { cores, own_seconds: user + system, idle_seconds })
 }
 
-/// With the number of cores.
+/// Returns the number of cores that this process may run on and their total idle time in seconds.
 fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
     let range = |part: &str| {
@@ -38,7 +38,7 @@ fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
     let idle = stat.lines().filter_map(|line| {
         let (core, times) = line.strip_prefix("cpu")?.split_once(' ')?;
         let core = core.parse().ok()?;
-        // Behind user, nice and system come idle, and idle while a disk was waited for.
+        // The `idle` and `iowait` fields follow `user`, `nice` and `system`.
         let idle = times.split_whitespace().skip(3).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
         allowed.iter().any(|range| range.contains(&core)).then(|| idle.sum::<f64>())
     });

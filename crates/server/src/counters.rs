@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub(crate) struct Counters {
     /// Accepted connections of all protocols.
     pub(crate) connections: AtomicU64,
-    /// Those among them that speak HTTP.
+    /// Accepted HTTP connections, a subset of `connections`.
     pub(crate) http_connections: AtomicU64,
     /// Connections refused because of `maxclients`.
     pub(crate) refused: AtomicU64,
-    /// Connections refused because they were plain where TLS is required.
+    /// Connections refused because they did not use TLS although it is required.
     pub(crate) plain_refused: AtomicU64,
     /// Connections that ended before their TLS handshake was complete.
     pub(crate) handshakes_failed: AtomicU64,
-    /// Connections closed because they exceeded a memory limit, alone or all together.
+    /// Connections closed because they exceeded the per-client or the shared memory limit.
     pub(crate) closed_over_limit: AtomicU64,
-    /// Subscribers among them that did not read their messages.
+    /// Subscribers closed because they did not read their messages, a subset of `closed_over_limit`.
     pub(crate) closed_subscribers: AtomicU64,
     /// Connections closed because a command was too long.
     pub(crate) closed_long_command: AtomicU64,
@@ -27,13 +27,13 @@ pub(crate) struct Counters {
     pub(crate) requests: AtomicU64,
     /// Bytes read from clients of the Redis protocol.
     pub(crate) input_bytes: AtomicU64,
-    /// Bytes sent to them.
+    /// Bytes sent to clients of the Redis protocol.
     pub(crate) output_bytes: AtomicU64,
     /// Commands whose data was not in memory.
     pub(crate) cold_reads: AtomicU64,
     /// Writes with an unknown outcome.
     pub(crate) unknown_outcomes: AtomicU64,
-    /// Elements that a waiting client found although it had not heard of a write.
+    /// Elements that a blocked client found without having been notified of a write.
     pub(crate) late_wakeups: AtomicU64,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Rate {
 }
 
 impl Rate {
-    /// Takes the total so far; to be called once a second.
+    /// Updates the rate from the cumulative `total`. Must be called once per second.
     pub(crate) fn tick(&self, total: u64) {
         let last = self.last.swap(total, Relaxed);
         self.per_second.store(total.saturating_sub(last), Relaxed);

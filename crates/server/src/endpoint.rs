@@ -10,8 +10,8 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
-    /// Tells a client, in its protocol, why its connection is closed. `reason` starts with an error
-    /// code, `status` is that of HTTP.
+    /// Formats a message, in the client's protocol, that explains why its connection is being closed.
+    /// `reason` starts with an error code; `status` is the HTTP status.
     pub(crate) fn refusal(self, status: &str, reason: &str) -> String {
         match self {
             Endpoint::Resp | Endpoint::RespCluster => format!("-{reason}\r\n"),

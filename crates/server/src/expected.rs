@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Shorter values are not estimated: even many of them make a short reply.
 const VALUE_BYTES_MIN: u64 = 4 << 10;
 
-/// The decay of the estimate: each update replaces one part in so many.
+/// The decay of the estimate: each update lowers it by at most `1 / FORGOTTEN_PART`.
 const FORGOTTEN_PART: u64 = 8;
 
 /// The estimate before any value was read.
@@ -21,7 +21,8 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
-    /// Starts with a high estimate: clients that request long lists right after the start take turns, too.
+    /// Starts with a high estimate, so that clients that request many values right after startup are
+    /// throttled too.
     pub(crate) fn new() -> Expected {
         Expected { value_bytes: AtomicU64::new(UNKNOWN_VALUE_BYTES) }
     }

@@ -1,6 +1,5 @@
-//! Deletes expired keys while a client has subscribed to notifications about them. Otherwise
-//! compaction removes them. Fields of hashes that have expired are always removed here, unless a
-//! write does so first.
+//! Deletes expired keys while a client is subscribed to notifications about them. Otherwise compaction
+//! removes them. Expired hash fields are always removed here, unless a write removes them first.
 
 use crate::http::run_own;
 use crate::shared::Shared;
@@ -14,7 +13,7 @@ use std::time::Duration;
 /// many keys expire at once.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The same while no client wants to know: what is looked for then was found by a slow sweep.
+/// The interval while no client is subscribed. The only work then is what a slow sweep has found.
 const LOOK_SELDOM: Duration = Duration::from_secs(1);
 
 /// Runs until the server ends.
@@ -28,7 +27,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Removes the expired fields of a hash, some at a time.
+/// Removes the expired fields of a hash in batches.
 async fn free_fields(shared: &Shared, namespace: NamespaceId, key: &[u8]) {
     while let Some(Reply::Integer(1..)) = run_own(shared, namespace, &[b"REAP", key]).await {}
 }

@@ -26,7 +26,8 @@ pub fn run(name: &str, bytes: &[u8]) {
     TARGETS.iter().filter(|(target, _)| *target == name).for_each(|(_, run)| run(bytes));
 }
 
-/// Parses the input as a whole and in pieces, whose length is the last byte.
+/// Checks that parsing the input whole and in chunks gives the same result. The last byte determines the
+/// chunk length.
 fn resp(bytes: &[u8]) {
     let piece = bytes.last().map_or(1, |&last| usize::from(last % 61) + 1);
     for limits in [OPEN, SHUT] {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
     use std::path::{Path, PathBuf};
 
-    /// Random changes per file of the corpus; `SEEDS=n` sets another number.
+    /// The number of random mutations per corpus file. `SEEDS=n` overrides it.
     const CHANGES: u64 = 1000;
 
     fn corpus(target: &str) -> PathBuf {

@@ -1,21 +1,22 @@
-//! `HOTKEYS GET`, and which of the keys that are used most a user may know of.
+//! `HOTKEYS GET`, and the filtering of the most frequently used keys by a user's permissions.
 
 use crate::acl::{Namespace, Rights};
 use kvorum_model::{Reply, find};
 use kvorum_node::{HotKeyRow, Node};
 
-/// Keys that are told, unless a client wants another number.
+/// The default number of keys to report.
 pub(crate) const TOLD_KEYS: usize = 16;
 
-/// Keys that are told at most.
+/// The maximum number of keys to report.
 pub(crate) const KEYS_MAX: usize = 128;
 
-/// How many keys are to be asked for, so that a user is told so many: others may be among those that are used more.
+/// Returns how many keys to request from the node in order to report `wanted` keys to a user. A restricted
+/// user needs more, because the hottest keys may be hidden from them.
 pub(crate) fn asked_for(rights: &Rights, wanted: usize) -> usize {
     if rights.is_all() { wanted } else { KEYS_MAX }
 }
 
-/// Of these keys the first that the user may read, in namespaces that he may use.
+/// Returns the first `wanted` of `keys` that the user may read, in namespaces that the user may access.
 pub(crate) fn seen_by(
     rights: &Rights,
     node: &Node,

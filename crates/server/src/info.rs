@@ -21,7 +21,7 @@ const ASKED_FOR: [&str; 2] = ["Commandstats", "Latencystats"];
 struct About<'a> {
     shared: &'a Shared,
     figures: NodeStats,
-    /// The listener of the client that asks.
+    /// The listener that accepted the requesting client.
     endpoint: Endpoint,
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn text(shared: &Shared, endpoint: Endpoint, args: Args<'_>) -> Strin
     for (heading, section) in SECTIONS {
         if tells(args, heading) {
             let gap = if text.is_empty() { "" } else { "\r\n" };
-            // Writing to a String can't fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{gap}# {heading}\r\n");
             let _ = section(&about, &mut text);
         }
@@ -216,7 +216,7 @@ fn cluster(about: &About<'_>, out: &mut String) -> std::fmt::Result {
         let led = status.shards.iter().filter(|shard| shard.led).count();
         write!(out, "cluster_shards:{}\r\ncluster_shards_led:{led}\r\n", status.shards.len())?;
     }
-    // The same answer as that of `/readyz`, for load balancers that check over the Redis protocol.
+    // The same result as `/readyz`, for load balancers that run health checks over the Redis protocol.
     let is_ready = !about.shared.shutdown.is_stopping() && about.shared.node.unready().is_none();
     write!(out, "kvorum_ready:{}\r\n", u8::from(is_ready))?;
     write!(out, "cluster_enabled:{enabled}\r\nstore_id:{}\r\nepoch:{}\r\n", figures.store_id, figures.epoch)

@@ -24,10 +24,11 @@ use tokio::task::AbortHandle;
 /// Interval of the search for idle connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// Connections beyond `maxclients` for clients on the same machine, so that an operator finds out who takes all the others.
+/// Extra connections beyond `maxclients` for local clients, so that an operator can find out who is using all
+/// the others.
 const OPERATORS_MAX: usize = 16;
 
-/// How long a client may take to log in, if it has to.
+/// The time within which a client must authenticate, if authentication is required.
 const LOGIN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Pause after `accept` failed, usually for lack of file descriptors, so that the loop does not
@@ -116,7 +117,7 @@ impl Bound {
         self.settings.now().http
     }
 
-    /// How many threads are to serve clients.
+    /// Returns the number of threads that will serve clients.
     pub fn threads(&self) -> usize {
         self.settings.now().threads.max(1)
     }
@@ -131,12 +132,13 @@ impl Bound {
         self.settings.clone()
     }
 
-    /// Makes the audit log open its file again.
+    /// Returns a handle that makes the audit log reopen its file.
     pub fn audit_reopen(&self) -> AuditReopen {
         self.reopen.clone()
     }
 
-    /// Opens the audit log before [`run`](Bound::run) would: a wrong path is an error before anything says that the node has started.
+    /// Opens the audit log ahead of [`run`](Bound::run), so that a wrong path is reported before the node
+    /// announces that it has started.
     pub fn audited(mut self, node: &Node) -> Result<Bound, ServeError> {
         self.audit = Some(self.open_audit(node)?);
         Ok(self)
@@ -154,21 +156,21 @@ impl Bound {
         Bound { tidy: Some(tidy), ..self }
     }
 
-    /// Takes TLS connections on all addresses. Plain ones are refused, unless the settings of the
-    /// certificates allow them. Changed files are loaded while the server runs.
+    /// Accepts TLS connections on all addresses. Plaintext connections are refused unless the certificate
+    /// settings allow them. Changed certificate files are reloaded while the server runs.
     #[must_use]
     pub fn secured(self, certificates: Arc<Certificates<ClientTls>>) -> Bound {
         Bound { certificates: Some(certificates), ..self }
     }
 
-    /// Shows these lines of the log to those who may see slow commands.
+    /// Exposes these log lines to users who may read the slow log.
     #[must_use]
     pub fn logging(self, log: LogLines) -> Bound {
         Bound { log, ..self }
     }
 
-    /// Serves `node` until `SHUTDOWN` or the handle stops it, then answers what has been read and
-    /// closes the connections. Blocks. The node stays open.
+    /// Serves `node` until `SHUTDOWN` or the shutdown handle stops the server, then replies to the commands
+    /// already read and closes the connections. Blocks the calling thread. The node stays open.
     pub fn run(mut self, node: Node) -> Result<(), ServeError> {
         let audit = match self.audit.take() {
             Some(opened) => opened,
@@ -262,7 +264,7 @@ async fn accept_some(
     }
 }
 
-/// How many connections there may be for one more from this address to be served.
+/// Returns the connection limit that applies to a new client from `peer`.
 fn places(clients_max: usize, peer: IpAddr, own: IpAddr) -> usize {
     let is_near = peer.to_canonical().is_loopback() || peer == own;
     clients_max.saturating_add(if is_near { OPERATORS_MAX } else { 0 })
@@ -276,9 +278,9 @@ const DENIED: &str = "DENIED Kvorum is running in protected mode because no pass
      Set a password (--requirepass SECRET, or CONFIG SET requirepass SECRET from this machine), or start it with --protected-mode no if \
      everybody who can reach it may use it.";
 
-/// Refuses a connection beyond `maxclients` or in protected mode, with the reason. Clients that may
-/// use TLS are told of protected mode after the handshake. An HTTP connection beyond `maxclients` is
-/// accepted for a health check or a scrape if `probes` has a permit.
+/// Admits a connection, or refuses it with a reason if it exceeds `maxclients` or is denied by protected
+/// mode. Clients that may be using TLS get the protected mode error after the handshake. An HTTP connection
+/// beyond `maxclients` is accepted for a health check or a scrape if `probes` has a permit.
 fn admit(
     shared: &Shared,
     probes: &Arc<Semaphore>,

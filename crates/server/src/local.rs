@@ -1,5 +1,4 @@
-//! What the connections of a worker thread share: a pool of buffers, and the number of active
-//! connections.
+//! State shared by the connections of a worker thread: a buffer pool and the number of active connections.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -11,19 +10,19 @@ pub(crate) const INPUT_BYTES: usize = 64 * 1024;
 /// Larger output buffers are not returned to the pool.
 const KEPT_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// Buffers of each kind in the pool.
+/// The maximum number of pooled buffers of each kind.
 const KEPT_BUFFERS_MAX: usize = 64;
 
-/// What the connections of one thread share: a pool of buffers, and the number of active ones. Only
-/// this thread uses it, and those of its connections that have moved to another, so the locks are seldom contended.
+/// State shared by the connections of one thread: a buffer pool and the number of active connections. Only
+/// this thread and connections that have migrated from it use the state, so the locks are rarely contended.
 #[derive(Default)]
 pub(crate) struct Local {
-    /// Commands of the Redis protocol, and those of them that were answered as plain reads of a string.
+    /// The number of Redis protocol commands, and the number of them that were served as plain string reads.
     pub(crate) commands: AtomicU64,
     pub(crate) string_reads: AtomicU64,
     busy: AtomicUsize,
     quiet: Notify,
-    /// Set while something waits for the next connection that becomes active.
+    /// Set while a task is waiting for the next connection to become active.
     is_awaited: AtomicBool,
     works: Notify,
     inputs: Mutex<Vec<Vec<u8>>>,
@@ -107,7 +106,7 @@ mod tests {
         let within = Duration::from_secs(60);
         assert!(tokio::time::timeout(within, local.works()).await.is_err());
         drop(local.begin());
-        // It was awaited in vain, and is told of the next one all the same.
+        // The first wait timed out, but the notification is still delivered to the next wait.
         assert!(tokio::time::timeout(within, local.works()).await.is_ok());
         let (woken, ()) = tokio::join!(tokio::time::timeout(within, local.works()), async {
             tokio::task::yield_now().await;

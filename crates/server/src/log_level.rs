@@ -1,25 +1,25 @@
-//! How much the program logs. The server only names it: the program applies it.
+//! The log level. The server only stores the level; the program that embeds the server applies it.
 
-/// The least grave lines that are logged.
+/// The minimum severity of the messages that are logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum LogLevel {
-    /// What went wrong.
+    /// Failures.
     Error,
-    /// What an operator should look at.
+    /// Conditions that an operator should investigate.
     Warn,
-    /// What has changed.
+    /// State changes.
     #[default]
     Info,
-    /// Details of this program.
+    /// Debug output of Kvorum itself.
     Verbose,
-    /// Details of the libraries, too.
+    /// Debug output of Kvorum and its libraries.
     Debug,
     /// Everything.
     Trace,
 }
 
 impl LogLevel {
-    /// All of them.
+    /// All levels.
     pub const ALL: [LogLevel; 6] = [
         LogLevel::Error,
         LogLevel::Warn,
@@ -29,7 +29,7 @@ impl LogLevel {
         LogLevel::Trace,
     ];
 
-    /// As the settings have it.
+    /// Returns the name of the level in Kvorum's settings.
     pub fn word(self) -> &'static str {
         match self {
             LogLevel::Error => "error",
@@ -41,7 +41,7 @@ impl LogLevel {
         }
     }
 
-    /// As Redis has it: the nearest of its four levels.
+    /// Returns the name of the closest of Redis' four levels.
     pub(crate) fn redis_word(self) -> &'static str {
         match self {
             LogLevel::Error | LogLevel::Warn => "warning",
@@ -51,12 +51,12 @@ impl LogLevel {
         }
     }
 
-    /// The level of a word of either kind.
+    /// Parses a level from either its Kvorum name or its Redis name.
     pub(crate) fn of_word(word: &str) -> Option<LogLevel> {
         let is_so = |level: &LogLevel| {
             [level.word(), level.redis_word()].iter().any(|known| known.eq_ignore_ascii_case(word))
         };
-        // `warning` is also the nearest word for errors, and `debug` that for `trace`.
+        // Prefer an exact match: `warning` is also the Redis name for `error`, and `debug` for `trace`.
         let exact = LogLevel::ALL.into_iter().find(|level| level.word().eq_ignore_ascii_case(word));
         exact.or_else(|| LogLevel::ALL.into_iter().rfind(is_so))
     }

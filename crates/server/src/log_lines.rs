@@ -1,4 +1,5 @@
-//! The last lines of the program's log, so that an operator sees them without a way to the machine. The program adds them.
+//! The most recent lines of the program's log, kept so that an operator can read them without access to the
+//! machine. The program that embeds the server adds them.
 
 use crate::log_level::LogLevel;
 use parking_lot::Mutex;
@@ -6,22 +7,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What all of them may take.
+/// The memory limit for all retained lines, in bytes.
 pub(crate) const LOG_BYTES_MAX: u64 = 128 << 10;
 
-/// What a line takes beside its texts.
+/// The estimated overhead of a line in addition to its strings, in bytes.
 const LINE_BYTES: usize = 192;
 
 /// A line of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// How grave it is.
+    /// The severity.
     pub level: LogLevel,
-    /// The stable word for programs; empty: there is none.
+    /// A stable, machine-readable event name, or empty if there is none.
     pub event: String,
-    /// What happened.
+    /// The message.
     pub text: String,
-    /// What it is about: names of fields with their values.
+    /// Structured fields, as pairs of name and value.
     pub facts: Vec<(&'static str, String)>,
 }
 
@@ -32,19 +33,19 @@ impl LogLine {
     }
 }
 
-/// The last lines, the oldest of which go first. Clones share them.
+/// A buffer of recent log lines that evicts the oldest first. Clones share the buffer.
 #[derive(Debug, Clone, Default)]
 pub struct LogLines(Arc<Mutex<Kept>>);
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Each with its time since 1970.
+    /// The lines, each with its Unix timestamp.
     lines: VecDeque<(Duration, LogLine)>,
     bytes: usize,
 }
 
 impl LogLines {
-    /// Adds a line of this moment.
+    /// Adds a line, stamped with the current time.
     pub fn add(&self, line: LogLine) {
         let mut kept = self.0.lock();
         kept.bytes += line.bytes();
@@ -56,7 +57,7 @@ impl LogLines {
         }
     }
 
-    /// The newest first.
+    /// Returns up to `lines_max` lines, newest first.
     pub(crate) fn newest(&self, lines_max: usize) -> Vec<(Duration, LogLine)> {
         self.0.lock().lines.iter().rev().take(lines_max).cloned().collect()
     }

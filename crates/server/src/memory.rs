@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 /// The limit for all connections together, in sixteenths of the memory setting.
 pub(crate) const MEMORY_SIXTEENTHS: u64 = 3;
 
-/// A connection counts as alone while the others use less than one part in so many of the common
+/// A connection counts as the only user of memory while the others use at most `1 / ALONE_PART` of the shared
 /// limit.
 const ALONE_PART: u64 = 16;
 
@@ -35,7 +35,7 @@ const SPARED_FOR: Duration = Duration::from_secs(10);
 /// Smaller amounts are not counted; most requests and replies are smaller.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// The node learns of the used memory in steps of this size.
+/// Memory usage is reported to the node in steps of this size.
 const LENT_STEP_BYTES: u64 = 4 << 20;
 
 /// The memory of all connections of a server.
@@ -55,7 +55,7 @@ pub(crate) struct Memory {
     /// Accounts that have had a reservation since they were opened.
     accounts: Mutex<BTreeMap<u64, Arc<Account>>>,
     closed_at: Mutex<Option<Instant>>,
-    /// Since when no connection has been closed because a reply was being read.
+    /// The time since which disconnections have been deferred because a reply was being read.
     spared_since: Mutex<Option<Instant>>,
     /// Reports the used memory to the node, which shrinks its caches by as much.
     lend: Box<dyn Fn(u64) + Send + Sync>,
@@ -65,7 +65,7 @@ pub(crate) struct Memory {
 /// Limits for the messages that wait for one subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SubscriberLimits {
-    /// The hard limit; 0: that of every client.
+    /// The hard limit. 0 means the general per-client limit.
     pub(crate) bytes_max: u64,
     /// The soft limit, which may be exceeded for `soft_for`; 0: none.
     pub(crate) soft_bytes_max: u64,
@@ -106,13 +106,13 @@ impl Account {
         self.traffic.each_ref().map(|bytes| bytes.load(Relaxed))
     }
 
-    /// Counts bytes that were received. Only the connection itself does, so that it need not be one atomic step.
+    /// Counts received bytes. Only the connection calls this, so it needs no atomic read-modify-write.
     pub(crate) fn add_received(&self, bytes: usize) {
         let [received, _] = &self.traffic;
         received.store(received.load(Relaxed) + bytes as u64, Relaxed);
     }
 
-    /// Counts bytes that were sent, in the same way.
+    /// Counts sent bytes. Only the connection itself calls this.
     pub(crate) fn add_sent(&self, bytes: usize) {
         let [_, sent] = &self.traffic;
         sent.store(sent.load(Relaxed) + bytes as u64, Relaxed);
@@ -242,8 +242,8 @@ impl Memory {
         self.held_bytes() >= self.bytes_max
     }
 
-    /// Whether `account` may not grow. A connection that is alone may exceed the common limit,
-    /// because no other has to wait for it.
+    /// Returns whether `account` must not grow. A connection that is practically the only user of memory may
+    /// exceed the shared limit, because no other connection has to wait for it.
     pub(crate) fn is_full_for(&self, account: &Account) -> bool {
         let (all, own) = (self.held_bytes(), account.held_bytes.load(Relaxed));
         let is_alone = all.saturating_sub(own) <= self.bytes_max / ALONE_PART;
@@ -431,7 +431,7 @@ impl Reservation {
         Reservation { memory: Arc::clone(memory), account: Arc::clone(account), bytes: 0 }
     }
 
-    /// The memory that it is a part of.
+    /// Returns the memory pool that the reservation belongs to.
     pub(crate) fn memory(&self) -> &Arc<Memory> {
         &self.memory
     }
@@ -441,15 +441,15 @@ impl Reservation {
         &self.account
     }
 
-    /// Sets how much of it are commands that wait for `EXEC`, unsent replies, and a reply that is
-    /// being read.
+    /// Records how many of the reserved bytes are commands queued for `EXEC`, unsent replies, and a reply
+    /// that is being read.
     pub(crate) fn set_parts(&self, queued_bytes: usize, unsent_bytes: usize, coming_bytes: usize) {
         self.account.coming_bytes.store(coming_bytes, Relaxed);
         self.account.queued_bytes.store(queued_bytes, Relaxed);
         self.account.unsent_bytes.store(unsent_bytes, Relaxed);
     }
 
-    /// Sets how much of it are messages.
+    /// Records how many of the reserved bytes are messages.
     pub(crate) fn set_message_bytes(&self, message_bytes: usize) {
         self.account.message_bytes.store(message_bytes, Relaxed);
     }

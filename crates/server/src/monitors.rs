@@ -60,7 +60,7 @@ impl Monitors {
             if at < open { add_word(&mut line, word) } else { line.push_str(" \"(redacted)\"") }
         }
         if args.len() > WORDS_MAX {
-            // Writing to a String can't fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(line, " ... ({} more arguments)", args.len() - WORDS_MAX);
         }
         let line: Arc<str> = line.into();
@@ -69,7 +69,7 @@ impl Monitors {
     }
 }
 
-/// How many arguments may be shown: passwords must not be.
+/// Returns how many leading arguments may be shown. The rest may contain a password.
 fn open_words(args: Args<'_>) -> usize {
     if args.name().eq_ignore_ascii_case(b"AUTH") {
         return 1;

@@ -44,7 +44,8 @@ impl Pause {
         self.is_on.load(Relaxed)
     }
 
-    /// Until when a command is delayed. `writes`: whether it may write.
+    /// Returns the time until which a command is delayed, if it is. `writes` is whether the command may
+    /// write.
     pub(crate) fn holds(&self, spec: &CommandSpec, writes: bool) -> Option<Instant> {
         use SessionCommand::{ClientPause, ClientUnpause};
         if !self.is_on() || matches!(spec.run, Run::Session(ClientPause | ClientUnpause)) {
@@ -58,7 +59,7 @@ impl Pause {
         (writes || !held.only_writes).then_some(held.until)
     }
 
-    /// Waits until then, or until the pause ends.
+    /// Waits until `until` or until the pause ends, whichever comes first.
     pub(crate) async fn wait(&self, until: Instant) {
         let ended = self.ended.notified();
         if self.is_on() {

@@ -1,11 +1,11 @@
-//! Elements that were taken for a client that is gone before it could be told go back to where they were.
+//! Restores elements that were popped for a client that disconnected before it received the reply.
 
 use crate::waiter::{Lent, WaitingCommand};
 use bytes::Bytes;
 use kvorum_model::{Args, Reply, lookup};
 use kvorum_node::Request;
 
-/// Puts back what a command has taken, and serves the next clients.
+/// Restores the elements that a command popped, then serves the next blocked clients.
 pub(crate) fn put_back(mut lent: Lent, mut reply: Reply) {
     let (undoing, mut messages) = (undoing(&lent.command, &reply), Vec::new());
     reply.take_messages(&mut messages);
@@ -31,7 +31,7 @@ fn execute(lent: &mut Lent, words: &[Bytes]) -> Option<Reply> {
         if let Some(reply) = replies.pop() {
             return Some(reply);
         }
-        // Only what was in memory a moment ago.
+        // Reading inline is acceptable here: the data was in memory a moment ago.
         lent.session.resume(progress.blocked?.run());
     }
 }
@@ -70,7 +70,7 @@ pub(crate) fn undoing(command: &WaitingCommand, reply: &Reply) -> Option<Vec<Byt
         }
         _ => return None,
     };
-    // The last one that was taken is the first to go back; and scores come before members.
+    // The last element popped must be pushed first, and `ZADD` expects each score before its member.
     all.reverse();
     Some([Bytes::from_static(name.as_bytes()), key.clone()].into_iter().chain(all).collect())
 }

@@ -1,4 +1,4 @@
-//! Idempotency keys that the server gives to requests of its own accord.
+//! Idempotency keys that the server generates for requests automatically.
 
 use crate::time;
 use bytes::Bytes;
@@ -7,20 +7,22 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::time::Instant;
 
-/// Writes per second that get a key although an answer that is lost would take nothing along. The key costs another entry in the shard, and the write is
-/// executed by itself: with so few, neither shows in the load of a node.
+/// The number of writes per second that get an optional ("spare") key although a lost reply would lose no
+/// data. A key costs an extra entry in the shard and prevents batching of the write; at this rate neither
+/// adds noticeable load.
 const SPARE_PER_SECOND: u64 = 1_000;
 
-/// Spare keys that may be given at once, after a time without.
+/// The maximum burst of spare keys after an idle period.
 const SPARE_AT_ONCE: u64 = 100;
 
 /// Plain writes are counted in windows of this length.
 const WINDOW_MICROS: u64 = 250_000;
 
-/// With more of them in a window, spare keys would reach a quarter at most, by chance, and keep all from being batched.
+/// The number of plain writes per window above which they get no keys. Spare keys would cover at most a
+/// random quarter of them, and would prevent all of them from being batched.
 const FLOOD_WRITES: u64 = 4 * SPARE_PER_SECOND * WINDOW_MICROS / 1_000_000;
 
-/// Makes keys that no other server makes, nor this one after a restart.
+/// Generates keys that are unique across servers and across restarts.
 pub(crate) struct RequestIds {
     prefix: [u64; 2],
     given: AtomicU64,
@@ -51,14 +53,14 @@ impl Default for RequestIds {
 }
 
 impl RequestIds {
-    /// A new key.
+    /// Returns a new key.
     pub(crate) fn make(&self) -> Bytes {
         let [first, second] = self.prefix.map(u64::to_le_bytes);
         let number = self.given.fetch_add(1, Relaxed).to_le_bytes();
         Bytes::from([OWN_KEYS, &first, &second, &number].concat())
     }
 
-    /// Whether a write may have a key at this time that it could do without.
+    /// Takes a spare key from the rate limit and returns whether one was available at `now`.
     pub(crate) fn has_spare(&self, now: Instant) -> bool {
         const EACH_MICROS: u64 = 1_000_000 / SPARE_PER_SECOND;
         let now = self.micros(now);
@@ -66,12 +68,13 @@ impl RequestIds {
         if due > now {
             return false;
         }
-        // Two threads may take the same one: it need not be exact.
+        // Two threads may take the same slot, which is harmless: the limit need not be exact.
         self.spare_due.store(due.max(now.saturating_sub(SPARE_AT_ONCE * EACH_MICROS)) + EACH_MICROS, Relaxed);
         true
     }
 
-    /// The same for a plain write, which takes nothing away. A flood of them gets none, and leaves the keys to pipelines of pops and scripts.
+    /// Like `has_spare`, but for a plain write, which removes no data. During a flood, plain writes get no
+    /// keys, which leaves the budget to pipelines of pops and scripts.
     pub(crate) fn has_spare_for_plain(&self, now: Instant) -> bool {
         let window = self.micros(now) / WINDOW_MICROS;
         if self.window.fetch_max(window, Relaxed) < window {

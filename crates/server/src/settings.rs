@@ -6,23 +6,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What the web console may do. It says nothing about other clients.
+/// The access level of the web console. It does not affect other clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ConsoleAccess {
-    /// There is no console.
+    /// The console is disabled.
     Off,
-    /// It shows, and changes nothing.
+    /// The console is read-only.
     Read,
-    /// It changes things once it is unlocked.
+    /// The console can make changes once it is unlocked.
     #[default]
     Write,
 }
 
 impl ConsoleAccess {
-    /// All of them.
+    /// All access levels.
     pub const ALL: [ConsoleAccess; 3] = [ConsoleAccess::Write, ConsoleAccess::Read, ConsoleAccess::Off];
 
-    /// As it is written.
+    /// Returns the name of the access level in the settings.
     pub fn word(self) -> &'static str {
         match self {
             ConsoleAccess::Off => "off",
@@ -47,23 +47,23 @@ pub struct ServerSettings {
     pub http: Option<SocketAddr>,
     /// Worker threads.
     pub threads: usize,
-    /// Whether connections of the Redis protocol gather on as few of them as the load needs.
+    /// Whether Redis protocol connections are concentrated on as few worker threads as the load requires.
     pub threads_follow_load: bool,
     /// The password of the user `default`, until `ACL` changes that user.
     pub requirepass: Option<String>,
-    /// The ACL file. Its users are taken over if there are none yet.
+    /// The ACL file. Its users are imported if no users exist yet.
     pub users_file: Option<PathBuf>,
-    /// Whether the user `default` gets back all rights and the password of these settings.
+    /// Whether to reset the user `default` to full permissions and the password in these settings.
     pub reset_default_user: bool,
     /// Where the audit log is written.
     pub audit: AuditTarget,
-    /// Events that `ACL LOG` keeps at most.
+    /// The maximum number of entries in `ACL LOG`.
     pub acl_log_entries_max: usize,
     /// Whether clients of other machines are refused while no password is set.
     pub protected_mode: bool,
     /// Limit for open connections of all protocols together.
     pub max_clients: usize,
-    /// Connections for which the system provides file descriptors; `max_clients` can't be set
+    /// The number of connections for which the system provides file descriptors. `max_clients` cannot be set
     /// higher.
     pub clients_fitting: usize,
     /// Seconds after which an idle connection of the Redis protocol is closed; 0: never.
@@ -85,13 +85,15 @@ pub struct ServerSettings {
     pub subscriber_soft_bytes_max: u64,
     /// Seconds for which the soft limit may be exceeded.
     pub subscriber_soft_seconds: u64,
-    /// Commands from this duration on, in milliseconds, are recorded for `LATENCY`; 0: none.
+    /// The minimum duration in milliseconds of commands recorded for `LATENCY`. 0 disables recording.
     pub latency_threshold_ms: u64,
-    /// Microseconds from which on `SLOWLOG` keeps a command; 0: all, negative: none.
+    /// The minimum duration in microseconds of commands recorded in `SLOWLOG`. 0 records all commands; a
+    /// negative value records none.
     pub slow_log_micros: i64,
-    /// Commands that it keeps at most.
+    /// The maximum number of entries in `SLOWLOG`.
     pub slow_log_entries_max: usize,
-    /// How much the program logs, if it [follows](crate::LiveSettings::log_with) this.
+    /// The log level. It takes effect only if the program has [registered a
+    /// callback](crate::LiveSettings::log_with).
     pub log_level: LogLevel,
     /// Whether `DEBUG` is allowed.
     pub debug_commands: bool,
@@ -101,9 +103,9 @@ pub struct ServerSettings {
     /// Host names besides `localhost` and IP addresses that HTTP requests may use while no password
     /// is set.
     pub http_hosts: Vec<String>,
-    /// What the web console may do.
+    /// The access level of the web console.
     pub console: ConsoleAccess,
-    /// The time between two points of `/v1/status/history`, which has 720 at most.
+    /// The interval between two points of `/v1/status/history`, which keeps at most 720 points.
     pub history_step: Duration,
     /// The upper bounds of the limits above, which depend on the node.
     pub(crate) highest: Highest,
@@ -155,7 +157,7 @@ impl Default for ServerSettings {
 }
 
 impl ServerSettings {
-    /// Whether a command that took so long is recorded for `SLOWLOG` or `LATENCY`.
+    /// Returns whether a command with duration `took` is recorded for `SLOWLOG` or `LATENCY`.
     pub(crate) fn notes(&self, took: Duration) -> bool {
         let is_slow = |micros: u64| took >= Duration::from_micros(micros);
         u64::try_from(self.slow_log_micros).is_ok_and(is_slow)

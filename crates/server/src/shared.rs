@@ -49,8 +49,8 @@ impl ShutdownHandle {
         ShutdownHandle { stopping: Arc::new(watch::Sender::new(false)) }
     }
 
-    /// Lets the server answer what it has read, then ends it. Returns at once; further calls do
-    /// nothing.
+    /// Starts a graceful shutdown: the server replies to the commands that it has read, then stops. Returns
+    /// immediately; further calls have no effect.
     pub fn shutdown(&self) {
         self.stopping.send_replace(true);
     }
@@ -61,7 +61,7 @@ impl ShutdownHandle {
 
     /// Resolves when the server is to stop.
     pub async fn stopping(&self) {
-        // The sender lives in `self`, so this can't fail.
+        // The sender lives in `self`, so this cannot fail.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 }
@@ -76,7 +76,7 @@ pub struct LiveSettings {
     generation: Arc<AtomicU64>,
     /// Set if there is a configuration file.
     rewrite: Arc<OnceLock<Box<Rewrite>>>,
-    /// Applies another level of logging.
+    /// The callback that applies a new log level.
     log: Arc<OnceLock<fn(LogLevel)>>,
 }
 
@@ -96,7 +96,7 @@ impl LiveSettings {
         }
     }
 
-    /// Sets how the program changes how much it logs. Only the first call counts.
+    /// Registers the callback that applies a new log level. Only the first call has an effect.
     pub fn log_with(&self, apply: fn(LogLevel)) {
         let _ = self.log.set(apply);
     }
@@ -115,8 +115,8 @@ impl LiveSettings {
         Arc::clone(&self.current.read())
     }
 
-    /// Applies `change`, all of it or, if it fails, nothing. Addresses and threads keep their
-    /// initial values.
+    /// Applies `change` atomically: if it fails, nothing changes. Addresses and threads keep their initial
+    /// values.
     pub fn change<E>(&self, change: impl FnOnce(&mut ServerSettings) -> Result<(), E>) -> Result<(), E> {
         let mut settings = self.current.write();
         let mut changed = ServerSettings::clone(&settings);
@@ -213,7 +213,7 @@ impl Shared {
         }
     }
 
-    /// That of a server on a new node of its own, for tests.
+    /// Creates the state of a server on a new standalone node, for tests.
     #[cfg(test)]
     pub(crate) fn in_folder(folder: &std::path::Path) -> Shared {
         use crate::audit::{AuditReopen, AuditTarget};
@@ -251,7 +251,7 @@ impl Shared {
         true
     }
 
-    /// Makes all sessions look at their user's rights again.
+    /// Makes all sessions reload their user's permissions.
     pub(crate) fn renew_sessions(&self) {
         self.settings.generation.fetch_add(1, Ordering::Release);
     }
@@ -274,7 +274,7 @@ impl Shared {
         }
     }
 
-    /// Publishes a message to all but those clients.
+    /// Publishes a message without serving or waking the blocked clients of this node.
     pub(crate) fn publish_further(&self, publication: Publication, by: Option<u64>) {
         if publication.audience == Audience::Caches {
             self.copies.written(&publication, by);
@@ -300,7 +300,7 @@ impl Shared {
         self.pause.is_on() || self.monitors.is_any()
     }
 
-    /// Applies `change`, all of it or, if it fails, nothing.
+    /// Applies `change` atomically: if it fails, nothing changes.
     pub(crate) fn change<E>(
         &self,
         change: impl FnOnce(&mut ServerSettings) -> Result<(), E>,
@@ -336,7 +336,8 @@ impl Host for Shared {
     }
 
     fn serve(&self, key: &Bytes) {
-        // While clients are paused, each looks itself when it may go on.
+        // During `CLIENT PAUSE`, blocked clients are only woken, and each retries by itself once it may
+        // continue.
         let generation = (!self.pause.is_on()).then(|| self.generation());
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {

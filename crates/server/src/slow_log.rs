@@ -1,6 +1,8 @@
-//! `SLOWLOG`: the last slow data commands, with what they waited for. Their duration includes disk reads and other nodes. On a standalone node it ends
-//! before the commit, as in Redis, and the wait for that is noted when it is over.
-//! Connection commands are left out, because some contain passwords. HTTP requests on keys are here, too.
+//! `SLOWLOG`: the most recent slow data commands, with a breakdown of their wait times.
+//!
+//! A command's duration includes disk reads and waits for other nodes. On a standalone node it ends before
+//! the commit, as in Redis, and the commit wait is added to the entry when the commit completes. Connection
+//! commands are excluded, because some contain passwords. HTTP requests on keys are included.
 
 use crate::clients::Client;
 use crate::resp::integer;
@@ -13,7 +15,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Commands that can be kept at most, of up to 4 KiB each; the setting is lower.
+/// The upper bound for the configured number of entries. Each entry takes up to 4 KiB.
 pub(crate) const ENTRIES_MAX: usize = 1024;
 
 /// Arguments kept per command, and bytes per argument.
@@ -42,13 +44,13 @@ impl Kept {
     }
 }
 
-/// An HTTP request that was answered.
+/// A completed HTTP request.
 pub(crate) struct HttpRequest<'r> {
     pub(crate) method: &'r str,
     /// Path and parameters.
     pub(crate) target: &'r str,
     pub(crate) client: SocketAddr,
-    /// Of its header `traceparent`; empty: none.
+    /// The trace id from the `traceparent` header, or empty if there is none.
     pub(crate) trace: Bytes,
     pub(crate) namespace: NamespaceId,
     pub(crate) waited: Waited,
@@ -60,27 +62,28 @@ pub(crate) struct HttpRequest<'r> {
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) id: i64,
-    /// Since 1970.
+    /// The Unix time at which the command finished.
     pub(crate) ended: Duration,
     pub(crate) took: Duration,
-    /// The part of it in which it waited for nothing.
+    /// The part of `took` that was not spent waiting.
     pub(crate) work: Duration,
     pub(crate) waited: Waited,
     pub(crate) words: Vec<Bytes>,
-    /// Its address.
+    /// The client's address.
     pub(crate) client: String,
     client_id: u64,
     pub(crate) name: Bytes,
-    /// Of `CLIENT TRACE` or `traceparent`.
+    /// The trace id from `CLIENT TRACE` or `traceparent`.
     pub(crate) trace: Bytes,
     pub(crate) namespace: NamespaceId,
-    /// Commands that were executed together with it, itself included: `took` is their mean.
+    /// The number of commands executed together, including this one. `took` is their mean duration.
     pub(crate) pipeline: usize,
 }
 
 impl SlowLog {
-    /// Commands of one client were executed, in so much time each, and waited for so long in it. The settings say which are slow; the oldest go first.
-    /// Answers the id of the first that was noted.
+    /// Records commands of one client if they were slow according to `settings`, evicting the oldest entries.
+    /// `each` is the duration per command, and `waited` is the part of it spent waiting. Returns the id of
+    /// the first new entry.
     pub(crate) fn requests(
         &self,
         requests: &[Request<'_>],
@@ -124,7 +127,8 @@ impl SlowLog {
         Some(first)
     }
 
-    /// An HTTP request took so long, without the commit of a standalone node. Its first word tells it from commands: `GET` is one, too.
+    /// Records an HTTP request if it was slow. `took` excludes the commit on a standalone node. The entry
+    /// starts with the word `HTTP` to distinguish it from commands, because `GET` is also a command.
     pub(crate) fn http(&self, request: HttpRequest<'_>, took: Duration, settings: &ServerSettings) {
         let Ok(slow_micros) = u64::try_from(settings.slow_log_micros) else { return };
         if took < Duration::from_micros(slow_micros) {
@@ -152,7 +156,7 @@ impl SlowLog {
         kept.entries.truncate(settings.slow_log_entries_max);
     }
 
-    /// What a client wrote by its commands from this id on is committed, after so long.
+    /// Records the commit wait `took` in the client's entries with ids from `first` on.
     pub(crate) fn committed(&self, first: i64, client_id: u64, took: Duration) {
         let mut kept = self.kept.lock();
         let newest = kept.entries.iter_mut().take_while(|entry| entry.id >= first);
@@ -203,14 +207,14 @@ impl Entry {
     }
 }
 
-/// Those who follow a trace find its slow requests in the log, too.
+/// Logs a slow request with its trace id, so that it can be found from the trace.
 fn tell(trace: &[u8], what: &str, took: Duration) {
     let trace_id = String::from_utf8_lossy(trace);
     let micros = took.as_micros();
     tracing::debug!(event = "slow_command", trace_id = &*trace_id, "{what} took {micros} µs");
 }
 
-/// The arguments as Redis keeps them: omitted ones are counted.
+/// Truncates the arguments as Redis does, with a count of what was omitted.
 fn words_of(args: Args<'_>) -> Vec<Bytes> {
     let all = args.words();
     let shown = if all.len() > WORDS_MAX { WORDS_MAX - 1 } else { all.len() };

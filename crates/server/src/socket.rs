@@ -23,7 +23,7 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    // Regression: a client whose machine had vanished kept its connection for ever.
+    // Regression: a client whose machine had vanished kept its connection forever.
     #[test]
     fn silent_clients_are_asked_whether_they_are_there() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

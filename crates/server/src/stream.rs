@@ -1,4 +1,4 @@
-//! A client's connection, plain or with TLS, behind the calls that both protocols make.
+//! A client connection, plaintext or TLS, with the I/O operations that RESP and HTTP need.
 
 use bytes::BytesMut;
 use std::io::{self, BufRead as _, IoSlice, Write as _};
@@ -21,8 +21,8 @@ pub(crate) enum Stream {
     Tls(Box<TlsStream>),
 }
 
-/// A connection with TLS. The client is told when it ends, so that it can tell this from an
-/// interruption.
+/// A TLS connection. It sends `close_notify` on drop, so that the client can distinguish a clean close from
+/// an interruption.
 pub(crate) struct TlsStream {
     inner: server::TlsStream<TcpStream>,
     /// Bytes that [`Stream::try_write`] has encrypted and the socket has not taken completely.
@@ -40,7 +40,7 @@ impl Stream {
         matches!(self, Stream::Tls(_))
     }
 
-    /// The certificate that the client has shown, which then was verified.
+    /// Returns the client's verified certificate, if it presented one.
     pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         let Stream::Tls(tls) = self else { return None };
         tls.inner.get_ref().1.peer_certificates()?.first()
@@ -53,14 +53,16 @@ impl Stream {
         }
     }
 
-    /// Has another runtime watch the socket, which keeps its descriptor. After an error the connection works as before.
+    /// Registers the socket with another runtime, keeping its file descriptor. After an error the connection
+    /// works as before.
     pub(crate) fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
         let socket = match self {
             Stream::Plain(socket) => socket,
             Stream::Tls(tls) => tls.inner.get_mut().0,
         };
         let _entered = runtime.enter();
-        // The TLS layer does not give its socket away: a duplicate stands in for it, and stays if the socket can't be taken over.
+        // The TLS layer does not give up ownership of its socket, so swap in a duplicate. The duplicate
+        // remains if the original cannot be registered.
         let duplicate = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         if let Ok(moved) = std::mem::replace(socket, duplicate).into_std().and_then(TcpStream::from_std) {
             *socket = moved;
@@ -105,8 +107,8 @@ impl Stream {
         }
     }
 
-    /// Waits until something has arrived at the socket, and returns whether the client has closed
-    /// its side behind that. Receives nothing.
+    /// Waits until the socket is readable, and returns whether the client has closed its side after any
+    /// pending data. Does not consume input.
     pub(crate) async fn has_end(&self) -> bool {
         let ready = self.socket().ready(Interest::READABLE).await;
         ready.map_or(true, Ready::is_read_closed)
@@ -141,7 +143,7 @@ impl TlsStream {
             }
             session.read_tls(&mut Socket(socket))?;
             if let Err(error) = session.process_new_packets() {
-                // The client is told why, if it still listens.
+                // Send the TLS alert in case the client is still listening.
                 let _ = session.write_tls(&mut Socket(socket));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
@@ -158,13 +160,13 @@ impl Drop for TlsStream {
     }
 }
 
-/// Many clients close a connection without telling the TLS layer. As both protocols say where a
-/// request ends, nothing is misunderstood.
+/// Treats a close without `close_notify` as a normal end of input, because many clients omit it. Both
+/// protocols delimit their requests, so truncation cannot be misinterpreted.
 fn ended(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::UnexpectedEof { Ok(()) } else { Err(error) }
 }
 
-/// The socket below the TLS layer, which never waits.
+/// A non-blocking adapter for the socket below the TLS layer.
 struct Socket<'s>(&'s TcpStream);
 
 impl io::Read for Socket<'_> {

@@ -12,7 +12,8 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Namespaces that are counted one by one; those made later count together.
+/// The number of namespaces that are counted individually. Namespaces created later share one set of
+/// counters.
 pub(crate) const NAMESPACES_MAX: usize = 100;
 
 /// Limit for the number of distinct error codes.
@@ -35,7 +36,7 @@ struct OfNamespace {
     misses: AtomicU64,
 }
 
-/// What was done in a namespace.
+/// Operation counts for a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct NamespaceCounts {
     pub(crate) reads: u64,
@@ -96,7 +97,8 @@ impl Tally {
         }
     }
 
-    /// Records reads of one string each that were executed together in `took`. `hits`: how many found it.
+    /// Records single-string reads that were executed together in `took`. `hits` is the number that found
+    /// their key.
     pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, took: Duration) {
         let each = took / u32::try_from(requests.len()).unwrap_or(u32::MAX).max(1);
         for alike in requests.chunk_by(|one, next| std::ptr::eq(one.spec, next.spec)) {
@@ -127,7 +129,8 @@ impl Tally {
         self.namespaces.get(usize::from(namespace.id()).min(NAMESPACES_MAX))
     }
 
-    /// What was done in these namespaces; all that are not counted one by one are `other`.
+    /// Returns the counts for these namespaces. Namespaces that are not counted individually are reported as
+    /// `other`.
     pub(crate) fn namespaces(&self, all: &[NamespaceStats]) -> Vec<(String, NamespaceCounts)> {
         let mut found: Vec<_> = all
             .iter()
@@ -140,7 +143,7 @@ impl Tally {
         found
     }
 
-    /// Keys that reads found and did not find, of all namespaces.
+    /// Returns the counts, including hits and misses, summed over all namespaces.
     pub(crate) fn found(&self) -> NamespaceCounts {
         let add = |sum: NamespaceCounts, one: NamespaceCounts| NamespaceCounts {
             reads: sum.reads + one.reads,
@@ -151,12 +154,12 @@ impl Tally {
         self.namespaces.iter().map(OfNamespace::read).fold(NamespaceCounts::default(), add)
     }
 
-    /// How many errors had which code.
+    /// Returns the number of errors by error code.
     pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
         self.errors.lock().clone()
     }
 
-    /// How long each command took that was used.
+    /// Returns the latency histogram of each command that has been called.
     pub(crate) fn times(&self) -> impl Iterator<Item = (&'static str, Durations)> {
         self.called().map(|(of, _)| (of.spec.name, of.times.read()))
     }
@@ -223,7 +226,7 @@ impl Tally {
 
     #[inline]
     fn of(&self, spec: &CommandSpec) -> Option<&OfCommand> {
-        // Most commands are in the table itself, and its addresses say where.
+        // Most specs are elements of the command table, so the index follows from the address.
         let from_start = std::ptr::from_ref(spec).addr().wrapping_sub(table().as_ptr().addr());
         let place = from_start / size_of::<CommandSpec>();
         if place < table().len() { self.commands.get(place) } else { self.named(spec) }
@@ -293,7 +296,7 @@ impl OfNamespace {
 #[inline]
 fn found(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     match reply {
-        // The most frequent ones need no look at the keys.
+        // The most frequent cases do not need to inspect the keys.
         Reply::Bulk(_) if request.spec.reads_string => (1, 0),
         Reply::Nil if request.spec.reads_string => (0, 1),
         _ => found_of(request, reply),

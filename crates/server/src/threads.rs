@@ -1,5 +1,8 @@
-//! The network threads, and how many of them are active. Work that one thread can do costs much more on two: batches are half as large, and the threads
-//! wait for each other's latches and wake each other. So connections of the Redis protocol gather on as few threads as the load needs.
+//! The network threads, and the choice of how many of them are active.
+//!
+//! Work that one thread can handle costs much more on two: batches are half as large, and the threads contend
+//! for latches and wake each other. Redis protocol connections are therefore concentrated on as few threads
+//! as the load requires.
 
 use crate::cores::{self, Used};
 use crate::local::Local;
@@ -11,23 +14,25 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// How often the load is looked at, while there is any.
+/// The interval at which the load is sampled while there is traffic.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// With the active threads busy for more than this share of the time, they become twice as many.
+/// The number of active threads doubles when their utilization exceeds this fraction.
 const BUSY_MAX: f64 = 0.7;
-/// One of them rests if the others would be busy for less than this.
+/// One thread is deactivated if the utilization of the remaining threads would be below this fraction.
 const BUSY_MIN: f64 = 0.5;
 
-/// Of a thread beyond half of all: the share of a core that must be free for it to become active, and to stay so.
+/// Free CPU, in cores, needed to start or keep another thread once half of the threads are active.
 const FREE_TO_BEGIN: f64 = 0.85;
 const FREE_TO_STAY: f64 = 0.5;
 
-/// The same where nearly all commands read a string, of the cores that the node would get beside programs whose work grows with its own, as that of
-/// clients does. Such reads take no latch and wait for no sync, so they gain by a thread that has only a part of a core.
+/// The corresponding thresholds when nearly all commands are string reads. They apply to the node's fair
+/// share of the cores, assuming that the load of other programs, such as clients, grows with its own. String
+/// reads take no latch and wait for no sync, so they benefit even from a thread that gets only part of a
+/// core.
 const FAIR_TO_BEGIN: f64 = 0.3;
 const FAIR_TO_STAY: f64 = 0.2;
-/// What is "nearly all".
+/// The fraction of string reads above which the load counts as nearly all string reads.
 const STRING_READS_MIN: f64 = 0.97;
 
 /// A network thread.
@@ -48,12 +53,12 @@ pub(crate) struct Threads {
 
 struct Watch {
     begun: Instant,
-    /// When the next look is due, in milliseconds since then.
+    /// The time of the next sample, in milliseconds since `begun`.
     due_ms: AtomicU64,
     last: Mutex<Look>,
 }
 
-/// Sums up to a moment.
+/// A sample of the cumulative counters.
 struct Look {
     at: Instant,
     busy: Duration,
@@ -62,17 +67,17 @@ struct Look {
     used: Option<Used>,
 }
 
-/// What was seen between two looks, in threads and cores.
+/// The load between two samples, in units of threads and cores.
 #[derive(Clone, Copy)]
 struct Load {
     busy: f64,
-    /// `None`: that is not known.
+    /// CPU usage, or `None` if it is unknown.
     cores: Option<Cores>,
-    /// Whether nearly all commands read a string.
+    /// Whether nearly all commands were string reads.
     only_reads: bool,
 }
 
-/// How the cores were used.
+/// CPU usage, in cores.
 #[derive(Clone, Copy)]
 struct Cores {
     all: f64,
@@ -88,19 +93,19 @@ impl Cores {
         Cores { all: now.cores as f64, own, idle }
     }
 
-    /// Those that other programs left.
+    /// Returns the number of cores that other programs left unused.
     fn free(self) -> f64 {
         self.own + self.idle
     }
 
-    /// The node's part of all, if none were idle and all programs grew alike.
+    /// Returns the node's share of the cores if none were idle and all programs grew proportionally.
     fn fair(self) -> f64 {
         self.all * self.own / (self.all - self.idle).max(self.own).max(f64::MIN_POSITIVE)
     }
 }
 
 impl Threads {
-    /// These are the threads. Only the first call counts.
+    /// Registers the threads. Only the first call has an effect.
     pub(crate) fn begin(&self, runtimes: impl Iterator<Item = Handle>, follow_load: bool) -> &[Arc<Thread>] {
         let thread = |(number, runtime)| Arc::new(Thread { number, runtime, local: Arc::default() });
         let all = self.all.get_or_init(|| runtimes.enumerate().map(thread).collect());
@@ -121,12 +126,13 @@ impl Threads {
         all
     }
 
-    /// How many are active.
+    /// Returns the number of active threads.
     pub(crate) fn active(&self) -> usize {
         self.active.load(Relaxed)
     }
 
-    /// The thread that a connection belongs on: the one that took it in, as long as that is active.
+    /// Returns the thread that a connection should run on. This is `home`, the thread that first received it,
+    /// as long as that thread is active.
     pub(crate) fn place(&self, home: usize, client: u64, now: Instant) -> Option<&Arc<Thread>> {
         let all = self.all.get()?;
         if let Some(watch) = self.watch.get() {
@@ -136,7 +142,8 @@ impl Threads {
             }
         }
         let active = self.active().max(1);
-        // Neighbouring ids have different homes.
+        // Consecutive ids have different home threads, so divide first to spread the clients of one thread
+        // evenly.
         all.get(if home < active { home } else { (client / all.len() as u64 % active as u64) as usize })
     }
 
@@ -160,7 +167,7 @@ impl Threads {
             only_reads: (string_reads - last.string_reads) as f64
                 > (commands - last.commands) as f64 * STRING_READS_MIN,
         };
-        // The system is asked only where its answer matters, and needs two looks for one.
+        // Read the CPU usage only when it affects the decision. A rate takes two samples.
         let half = all.len().div_ceil(2);
         let used = (wanted(active, all.len(), load) > half).then(cores::used).flatten();
         load.cores = used.map(|now| Cores::between(last.used.unwrap_or(now), now, interval));
@@ -174,8 +181,9 @@ impl Threads {
     }
 }
 
-/// How many of `all` threads are to be active. Up to half of them follow the load alone. More need cores that other programs leave: a thread that waits
-/// for a core holds its latches meanwhile.
+/// Returns how many of `all` threads should be active. Up to half of them depend only on the load. Further
+/// threads require cores that other programs leave free, because a thread that is waiting for a core still
+/// holds its latches.
 fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> usize {
     let needed = match active as f64 {
         count if busy > count * BUSY_MAX => (active * 2).min(all),

@@ -8,7 +8,7 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Time since 1970 by the clock of the machine.
+/// Returns the Unix time according to the system clock.
 pub(crate) fn since_epoch() -> Duration {
     #[expect(
         clippy::disallowed_methods,

@@ -1,4 +1,5 @@
-//! Tokens that stand for a login over HTTP, so that the web console need not keep a password. Only their hashes are stored, and only in memory.
+//! Session tokens for HTTP logins, so that the web console does not have to store a password. Only hashes of
+//! the tokens are kept, and only in memory.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -8,31 +9,31 @@ use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How every token begins: they come in the same header as passwords.
+/// The prefix of every token. It distinguishes tokens from passwords, which arrive in the same header.
 pub(crate) const PREFIX: &[u8] = b"kvorum-session-";
 
-/// How long a token is good.
+/// The lifetime of a token.
 const GOOD_FOR: Duration = Duration::from_secs(12 * 3600);
 
-/// Tokens at one time; a further one takes the place of the oldest.
+/// The maximum number of live tokens. Beyond it, a new token evicts the oldest.
 const TOKENS_MAX: usize = 1000;
 
-/// Random bytes of a token.
+/// The number of random bytes in a token.
 const RANDOM_BYTES: usize = 32;
 
-/// What a token stands for.
+/// The login that a token represents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) user: Bytes,
-    /// Whether it may send requests that change nothing, and no others.
+    /// Whether the token is restricted to read-only requests.
     pub(crate) reads_only: bool,
-    /// Unix milliseconds.
+    /// The expiry time in Unix milliseconds.
     pub(crate) ends_ms: u64,
 }
 
 struct Known {
     login: Login,
-    /// What the user could log in with when the token was given out.
+    /// The user's credentials at the time the token was issued.
     passwords: String,
     ends: Instant,
 }
@@ -46,7 +47,8 @@ fn hash(token: &[u8]) -> [u8; 32] {
 }
 
 impl Tokens {
-    /// Makes a token for a user whose passwords are these. `now` is the same moment by both clocks.
+    /// Issues a token for `user`, whose current credentials are `passwords`. `now` is the current time on the
+    /// monotonic clock and on the wall clock.
     pub(crate) fn begin(
         &self,
         user: Bytes,
@@ -58,7 +60,7 @@ impl Tokens {
         getrandom::fill(&mut random)?;
         let mut token = String::from_utf8_lossy(PREFIX).into_owned();
         for byte in random {
-            // Writing to a String can't fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(token, "{byte:02x}");
         }
         let ends = now.0 + GOOD_FOR;
@@ -75,7 +77,8 @@ impl Tokens {
         Ok((token, login))
     }
 
-    /// What a token stands for, unless it is over. `passwords` tells what a user can log in with now: a change ends the token.
+    /// Returns the login for a token that is still valid. `passwords` returns a user's current credentials;
+    /// any change to them revokes the token.
     pub(crate) fn find(
         &self,
         token: &[u8],
@@ -92,7 +95,7 @@ impl Tokens {
         None
     }
 
-    /// Ends a token.
+    /// Revokes a token.
     pub(crate) fn end(&self, token: &[u8]) {
         self.0.lock().remove(&hash(token));
     }

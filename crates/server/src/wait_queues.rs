@@ -1,10 +1,9 @@
-//! Clients of this node that wait for elements of lists and sorted sets, or entries of streams, in
-//! the order in which they came.
+//! FIFO queues of this node's clients that are blocked on lists, sorted sets or streams.
 //!
-//! For each key, only the first client tries to get elements: when the key was written, on whatever
-//! node, and when it has become the first. A client joins its queues before it tries, and the node
-//! subscribes to written keys before that, so no write is missed in between. For a client of a node
-//! alone the connection that has written the key does it: see [`waiter`](crate::waiter).
+//! For each key, only the first client tries to get elements. It tries when the key is written, on any node,
+//! and when it reaches the head of the queue. A client joins its queues before it tries, and the node
+//! subscribes to written keys before that, so no write is missed in between. On a standalone node, the
+//! connection that wrote the key runs the blocked command: see [`waiter`](crate::waiter).
 
 use crate::clients::Client;
 use crate::waiter::{Claim, Waiter};
@@ -30,29 +29,29 @@ pub(crate) struct WaitQueues {
     /// Whether the node is subscribed to written keys. Locked before `state`.
     is_subscribed: Mutex<bool>,
     state: Mutex<State>,
-    /// Clients in the queues: those that write ask for this first.
+    /// The number of clients in the queues. Writers check this first.
     clients: AtomicUsize,
-    /// Those of them that found nothing when they came.
+    /// The number of queued clients whose first attempt found nothing.
     blocked: AtomicUsize,
 }
 
 #[derive(Default)]
 struct State {
-    /// Clients that have ever waited; their tickets are in the order of arrival.
+    /// The number of clients that have ever joined a queue. It is used to issue tickets in arrival order.
     arrivals: u64,
     /// Whether a client has waited since the last [`WaitQueues::sweep`].
     is_used: bool,
     by_key: HashMap<Bytes, Vec<Queue>>,
 }
 
-/// The clients that wait for one key. None is empty.
+/// The clients that are blocked on one key. A queue is never empty.
 struct Queue {
     kind: Kind,
     waiting: BTreeMap<u64, Arc<Waiter>>,
 }
 
-/// What clients wait for. Those that wait for something else must not hold them up: a client that
-/// waits for a list stays when its key becomes a sorted set.
+/// The kind of data that clients are waiting for. Each kind has its own queue, so that clients of one kind do
+/// not hold up those of another: a client waiting for a list stays blocked when its key becomes a sorted set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) namespace: NamespaceId,
@@ -63,7 +62,7 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
-    /// Whether clients take nothing from each other, so that each has its turn at once: `XREAD`.
+    /// Returns whether the clients consume nothing, as with `XREAD`, so that all of them can try at once.
     fn is_shared(&self) -> bool {
         self.tag == TAG_STREAM && self.group.is_none()
     }
@@ -95,7 +94,8 @@ impl WaitQueues {
         keys.iter().all(|key| state.queue(kind, key).is_none())
     }
 
-    /// How many of the requests are to be executed before clients are served that wait for a key which the last of them writes.
+    /// Returns how many of `requests` to execute before serving blocked clients: all up to and including the
+    /// first write to a key that a client is blocked on.
     pub(crate) fn until_served(&self, requests: &[Request<'_>]) -> usize {
         if self.is_empty() {
             return requests.len();
@@ -108,13 +108,14 @@ impl WaitQueues {
         requests.iter().position(is_waited_for).map_or(requests.len(), |at| at + 1)
     }
 
-    /// What clients wait for under a key.
+    /// Returns the kinds of the queues for `key`.
     pub(crate) fn kinds(&self, key: &Bytes) -> Vec<Kind> {
         let state = self.state.lock();
         state.by_key.get(key).into_iter().flatten().map(|queue| queue.kind.clone()).collect()
     }
 
-    /// Takes the turn of the first client in a queue, with its ticket. `None`: there is none, or it was called to try itself.
+    /// Claims the right to run the command of the first client in a queue, and returns it with the client's
+    /// ticket. Returns `None` if the queue is empty or the client was woken to retry by itself.
     pub(crate) fn claim(&self, key: &Bytes, kind: &Kind, generation: Option<u64>) -> Option<(u64, Claim)> {
         let state = self.state.lock();
         let queue = state.queue(kind, key)?;
@@ -127,7 +128,7 @@ impl WaitQueues {
         Some((*ticket, waiter.claim(generation)?))
     }
 
-    /// A client has got elements from a key. It leaves its queues.
+    /// Removes a client from all its queues after it has received elements from `key`.
     pub(crate) fn served(&self, kind: &Kind, key: &Bytes, ticket: u64) {
         let mut state = self.state.lock();
         let queue = state.queue(kind, key);
@@ -179,7 +180,7 @@ impl WaitQueues {
         }
     }
 
-    /// Makes sure that this node hears of written keys, from all nodes within reach.
+    /// Ensures that this node is notified of written keys by all reachable nodes.
     pub(crate) async fn subscribe(self: &Arc<Self>, node: &Node) {
         {
             let mut is_subscribed = self.is_subscribed.lock();
@@ -210,8 +211,8 @@ impl State {
         self.by_key.get(key)?.iter().find(|queue| queue.kind == *kind)
     }
 
-    /// Removes a client from a queue. `wakes`: if it was the first, wakes the next one, as elements may be
-    /// left, or the client may have been woken for some that it did not take.
+    /// Removes a client from a queue. If `wakes` is set and the client was first, wakes the next client,
+    /// because elements may remain or the client may have been woken for elements that it did not take.
     fn leave(&mut self, kind: &Kind, key: &Bytes, ticket: u64, wakes: bool) {
         let Some(queues) = self.by_key.get_mut(key) else { return };
         let Some(at) = queues.iter().position(|queue| queue.kind == *kind) else { return };
@@ -243,7 +244,8 @@ impl Queue {
     }
 }
 
-/// A client's place in the queues of its keys. It leaves them on drop, however its task ends.
+/// A client's membership in the queues of its keys. Dropping it removes the client from them, however its
+/// task ends.
 pub(crate) struct Place {
     queues: Arc<WaitQueues>,
     client: Arc<Client>,
@@ -262,7 +264,7 @@ impl Place {
         self.waiter.keys.iter().map(has_turn).collect()
     }
 
-    /// The client has found nothing, and counts as one that waits.
+    /// Counts the client as blocked, after an attempt found nothing.
     pub(crate) fn block(&mut self) {
         if !std::mem::replace(&mut self.is_blocked, true) {
             self.queues.blocked.fetch_add(1, Relaxed);
@@ -301,10 +303,10 @@ enum BlockedState {
     Unblocked(Unblock),
 }
 
-/// What a client is answered whose wait another client ends.
+/// The reply that a client gets when another client unblocks it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unblock {
-    /// The same as after its timeout.
+    /// The same reply as on a timeout.
     Timeout,
     /// An error.
     Error,
@@ -324,8 +326,8 @@ impl Blocked {
         !matches!(*self.state.lock(), BlockedState::No)
     }
 
-    /// Ends the wait. Returns whether there was one. A client that is getting an element at this
-    /// moment is answered with that.
+    /// Unblocks the client and returns whether it was blocked. A client that is receiving an element at this
+    /// moment still gets that element as its reply.
     pub(crate) fn unblock(&self, how: Unblock) -> bool {
         let mut state = self.state.lock();
         let is_waiting = matches!(*state, BlockedState::Yes);

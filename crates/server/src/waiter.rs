@@ -1,10 +1,12 @@
-//! Elements go to the clients that wait for them at once: the connection that has written a key
-//! executes the commands of its waiting clients, in the order in which they came, before its own
-//! next command. So each client gets the element that it would get if it had asked then, and its
-//! thread wakes only to send it.
+//! Immediate delivery of elements to blocked clients.
 //!
-//! For that a waiting client lends what its command is executed with. Where that is not enough, as the
-//! disk has to be read or its rights have changed, it is called, and tries itself.
+//! The connection that writes a key executes the commands of the clients blocked on it, in arrival order,
+//! before its own next command. Each client therefore gets the element that it would have got by asking at
+//! that moment, and its thread wakes only to send the reply.
+//!
+//! A blocked client parks its session here, so that a writer can run its command. If the writer cannot,
+//! because a disk read is needed or the client's permissions have changed, the client is woken and retries by
+//! itself.
 
 use crate::put_back::put_back;
 use crate::time;
@@ -16,39 +18,40 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A command that waits, with a copy of its words.
+/// A blocked command, with an owned copy of its arguments.
 pub(crate) struct WaitingCommand {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) namespace: NamespaceId,
     pub(crate) words: Vec<Bytes>,
 }
 
-/// The server, as far as waiting clients need it.
+/// The server operations that blocked clients need.
 pub(crate) trait Host: Send + Sync {
     fn node(&self) -> &Node;
-    /// Publishes a message that no client waits to have published.
+    /// Publishes a message on behalf of no client, so that nothing waits for its delivery.
     fn publish(&self, message: Publication);
     /// Serves the clients that wait for a written key.
     fn serve(&self, key: &Bytes);
 }
 
-/// What a waiting client lends.
+/// The session and command that a blocked client has parked for other connections to execute.
 pub(crate) struct Lent {
     pub(crate) command: Arc<WaitingCommand>,
     pub(crate) session: Session,
     pub(crate) host: Arc<dyn Host>,
-    /// [`Shared::generation`](crate::shared::Shared::generation) when the client's rights were looked at.
+    /// The value of [`Shared::generation`](crate::shared::Shared::generation) when the client's permissions
+    /// were checked.
     pub(crate) generation: u64,
 }
 
-/// What a command was answered that another connection has executed.
+/// The reply to a blocked command that another connection executed.
 pub(crate) struct Handed {
     pub(crate) reply: Reply,
     pub(crate) commit: Option<Commit>,
     pub(crate) begun: Instant,
 }
 
-/// A client that waits, as the connections see it that write its keys.
+/// A blocked client, as seen by the connections that write its keys.
 pub(crate) struct Waiter {
     pub(crate) keys: Vec<Bytes>,
     woken: Notify,
@@ -61,14 +64,15 @@ enum Turn {
     /// The client itself.
     #[default]
     Own,
-    /// The next connection that writes one of its keys. `is_called`: the client is about to do it.
+    /// The next connection that writes one of the client's keys. `is_called` is set if the client has been
+    /// woken and is about to retry by itself.
     Lent { lent: Box<Lent>, is_called: bool },
-    /// A connection that is at it. `is_called`: a key was written meanwhile; `is_wanted`: the client
-    /// waits for its turn.
+    /// Another connection is executing the command. `is_called` is set if a key was written in the meantime,
+    /// and `is_wanted` if the client is waiting to get its session back.
     Claimed { is_called: bool, is_wanted: bool },
-    /// It was executed.
+    /// Another connection has executed the command.
     Done(Box<(Lent, Handed)>),
-    /// The client waits no more.
+    /// The client is no longer blocked.
     Over,
 }
 
@@ -77,7 +81,8 @@ impl Waiter {
         Waiter { keys, woken: Notify::new(), turn: Mutex::default() }
     }
 
-    /// A key was written, or it is the client's turn now: its command is to be executed again.
+    /// Signals that the command must be retried, because a key was written or the client has reached the head
+    /// of a queue.
     pub(crate) fn call(&self) {
         match &mut *self.turn.lock() {
             Turn::Claimed { is_called, .. } => *is_called = true,
@@ -89,7 +94,7 @@ impl Waiter {
         }
     }
 
-    /// Resolves when the client is to look at its turn.
+    /// Resolves when the client should check its state again.
     pub(crate) async fn woken(&self) {
         self.woken.notified().await;
     }
@@ -99,8 +104,8 @@ impl Waiter {
         *self.turn.lock() = Turn::Lent { lent: Box::new(lent), is_called: false };
     }
 
-    /// It is the client's own turn again; with what it has got meanwhile, if anything. `None`: it has
-    /// lent nothing.
+    /// Reclaims the parked session, with the reply if another connection has executed the command. Returns
+    /// `None` if no session was parked.
     pub(crate) async fn take_back(&self) -> Option<(Session, Option<Handed>)> {
         loop {
             {
@@ -119,7 +124,8 @@ impl Waiter {
         }
     }
 
-    /// The client waits no more. What it has got and not taken goes back.
+    /// Marks the client as no longer blocked. Elements that were popped for it but not collected are put
+    /// back.
     pub(crate) fn end(&self) {
         let last = std::mem::replace(&mut *self.turn.lock(), Turn::Over);
         if let Turn::Done(done) = last {
@@ -127,12 +133,13 @@ impl Waiter {
         }
     }
 
-    /// Whether one of its keys was written that the client has not been tried for since.
+    /// Returns whether one of the client's keys was written since the current claim last tried its command.
     pub(crate) fn is_called(&self) -> bool {
         matches!(*self.turn.lock(), Turn::Claimed { is_called: true, .. })
     }
 
-    /// Takes the client's turn, unless it has to try itself: then it is called.
+    /// Claims the right to execute the client's command. If the client has to retry by itself, wakes it and
+    /// returns `None`.
     pub(crate) fn claim(self: &Arc<Self>, generation: Option<u64>) -> Option<Claim> {
         let mut turn = self.turn.lock();
         match std::mem::take(&mut *turn) {
@@ -150,25 +157,26 @@ impl Waiter {
     }
 }
 
-/// The turn of a client, on a connection that has written one of its keys.
+/// The right to execute a blocked client's command, held by a connection that wrote one of its keys.
 pub(crate) struct Claim {
     waiter: Arc<Waiter>,
     lent: Option<Box<Lent>>,
 }
 
-/// What became of a client.
+/// The outcome of executing a blocked client's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Served {
-    /// It has got something.
+    /// The client received elements.
     Yes,
-    /// There is nothing for it.
+    /// The client received nothing.
     No,
-    /// There was nothing, but one of its keys was written meanwhile.
+    /// The client received nothing, but one of its keys was written in the meantime.
     Again,
 }
 
 impl Claim {
-    /// Executes the client's command. `served`: called before the client knows that it has got something.
+    /// Executes the client's command. If it yields elements, `served` is called before the client is
+    /// notified.
     pub(crate) fn execute(mut self, served: impl FnOnce()) -> Served {
         let Some(mut lent) = self.lent.take() else { return Served::No };
         let command = Arc::clone(&lent.command);
@@ -182,7 +190,7 @@ impl Claim {
                 served();
                 self.hand(lent, Handed { reply, commit: progress.commit, begun })
             }
-            // The client knows what to do about errors, and what to read.
+            // Leave errors and disk reads to the client itself.
             _ => {
                 self.lent = Some(lent);
                 Served::No
@@ -190,7 +198,7 @@ impl Claim {
         }
     }
 
-    /// The client goes on to wait.
+    /// Parks the session again, so that the client stays blocked.
     fn rest(self, lent: Box<Lent>) -> Served {
         let mut turn = self.waiter.turn.lock();
         let Turn::Claimed { is_called, is_wanted } = *turn else { return Served::No };
@@ -215,7 +223,7 @@ impl Claim {
 }
 
 impl Drop for Claim {
-    /// The client has to try itself.
+    /// Wakes the client to retry by itself if the claim still holds its session.
     fn drop(&mut self) {
         let Some(lent) = self.lent.take() else { return };
         let mut turn = self.waiter.turn.lock();

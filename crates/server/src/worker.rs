@@ -27,7 +27,8 @@ const COLD_READERS_MAX: usize = 8;
 /// memory setting in less than a second.
 const TIDY_EVERY: Duration = Duration::from_millis(200);
 
-/// The same at most while no client sends anything: other threads may still free what this one has allocated.
+/// The longest interval while no client sends anything. Tidying continues because other threads may still
+/// free memory that this thread allocated.
 const TIDY_EVERY_MAX: Duration = Duration::from_secs(3);
 
 /// How long open requests may take after the server was stopped.
@@ -38,33 +39,35 @@ pub(crate) struct Arrival {
     pub(crate) stream: TcpStream,
     pub(crate) peer: SocketAddr,
     pub(crate) endpoint: Endpoint,
-    /// Why the client is refused, once it is known how to tell it.
+    /// The reason for refusing the client. It is sent once it is known whether the client uses TLS.
     pub(crate) denied: Option<&'static str>,
     /// Set if the connection is one of those reserved for probes, which do not count towards `maxclients`.
     pub(crate) probe_permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A worker that has started. It ends once the sender of its connections is dropped and these have finished.
+/// A running worker. It exits once the sender of its connections is dropped and the connections have
+/// finished.
 pub(crate) enum Worker {
-    /// On a thread of its own.
+    /// Runs on a dedicated thread.
     Thread(JoinHandle<()>),
-    /// On a thread that carries data between nodes, too, and lives as long as the node.
+    /// Runs on a thread that also carries traffic between nodes and lives as long as the node.
     Task(tokio::task::JoinHandle<()>),
 }
 
 impl Worker {
-    /// Waits for its end. Fails if it has panicked.
+    /// Waits for the worker to exit. Fails if it panicked.
     pub(crate) fn join(self, runtime: &Runtime) -> io::Result<()> {
         let is_well = match self {
             Worker::Thread(thread) => thread.join().is_ok(),
-            // A node that ends before its server takes its threads along.
+            // The task is cancelled if the node, which owns the thread, stops before the server.
             Worker::Task(task) => runtime.block_on(task).map_or_else(|error| error.is_cancelled(), |()| true),
         };
         if is_well { Ok(()) } else { Err(io::Error::other("a network thread panicked")) }
     }
 }
 
-/// Starts the workers, on the threads of the node if it has any. Each takes connections from its sender.
+/// Starts the workers, on the node's network threads if it has any. Returns the workers and a sender of
+/// connections for each.
 pub(crate) fn start_all(
     shared: &Arc<Shared>,
     tidy: Option<fn()>,
@@ -115,7 +118,7 @@ async fn serve(
     mut arrivals: mpsc::Receiver<Arrival>,
 ) {
     let local = &thread.local;
-    // They end with it, also on a thread that lives on.
+    // A `JoinSet` ends the tasks with this function, even on a thread that keeps running.
     let mut tasks = JoinSet::new();
     if let Some(tidy) = tidy {
         tasks.spawn(tidied(tidy, Arc::clone(local)));

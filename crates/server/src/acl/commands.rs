@@ -1,4 +1,4 @@
-//! Which commands a user may run: the rules as they were given, and compiled to one bit for each command.
+//! The commands that a user may run, both as the original rules and compiled to one bit per command.
 
 use super::key_access::OnlyKey;
 use kvorum_model::{Args, Categories, CommandSpec, find, table};
@@ -6,12 +6,13 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::LazyLock;
 
-/// Commands that share the rights of another one: they do the same, and say more.
+/// Commands that share the permission of another command, because they are extended forms of it.
 const ALIASES: [(&str, &str); 3] = [("getv", "get"), ("setv", "set"), ("delex", "del")];
 
-/// Numbers of the commands: first those of the table in its order, then all subcommands.
+/// The numbering of commands: first the entries of the command table in order, then all subcommands.
 struct Numbers {
-    /// Of each command of the table: its number, or that of the one whose rights it shares; and the key that it has, if it is the only one.
+    /// For each entry of the command table: its number (or that of the command whose permission it shares),
+    /// and its key access if it has exactly one key.
     table: Vec<(usize, Option<OnlyKey>)>,
     subcommands: HashMap<&'static str, usize>,
     count: usize,
@@ -30,13 +31,14 @@ static NUMBERS: LazyLock<Numbers> = LazyLock::new(|| {
     Numbers { table, count: all.len() + subcommands.len(), subcommands }
 });
 
-/// What is known of a command that is an entry of the table itself, as nearly all are: its address tells the place.
+/// Looks up a command that is an entry of the command table itself, as nearly all are. The index follows from
+/// its address.
 fn entry_of(spec: &'static CommandSpec) -> Option<&'static (usize, Option<OnlyKey>)> {
     let offset = std::ptr::from_ref(spec).addr().wrapping_sub(table().as_ptr().addr());
     NUMBERS.table.get(offset / size_of::<CommandSpec>())
 }
 
-/// The number of a command; `None` for one that clients can't name.
+/// Returns the number of a command, or `None` for a command that clients cannot name.
 fn number_of(spec: &'static CommandSpec) -> Option<usize> {
     match entry_of(spec) {
         Some((number, _)) => Some(*number),
@@ -44,7 +46,7 @@ fn number_of(spec: &'static CommandSpec) -> Option<usize> {
     }
 }
 
-/// The number of a command that has only one key with these arguments, and what it does with that key.
+/// Returns the number of a command and its access to its key, if it has exactly one key with these arguments.
 pub(super) fn with_only_key(spec: &'static CommandSpec, args: Args<'_>) -> Option<(usize, u8)> {
     let (number, key) = entry_of(spec)?;
     Some((*number, key.as_ref()?.access(args)?))
@@ -54,7 +56,7 @@ pub(super) fn with_only_key(spec: &'static CommandSpec, args: Args<'_>) -> Optio
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CommandSet {
     bits: Box<[u64]>,
-    /// First arguments with which a command is allowed that is not in the set: `+select|0`.
+    /// First arguments that allow a command that is otherwise not in the set, as in `+select|0`.
     first_arguments: Vec<(usize, String)>,
 }
 
@@ -98,7 +100,7 @@ impl CommandSet {
     }
 }
 
-/// What a rule about commands names.
+/// The target of a command rule.
 enum Named {
     Command(&'static CommandSpec),
     /// A command, only with this first argument.
@@ -106,7 +108,7 @@ enum Named {
     Category(Categories),
 }
 
-/// Why a rule about commands can't be used.
+/// The reason why a command rule is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BadCommand {
     Unknown,
@@ -136,17 +138,17 @@ fn parse(allowed: bool, name: &str) -> Result<Named, BadCommand> {
     }
 }
 
-/// The rules about commands, in the order in which they count.
+/// Command rules, in the order in which they apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct CommandRules {
-    /// Whether they begin with all commands, those of later releases included.
+    /// Whether the rules start from all commands, including those of later releases.
     from_all: bool,
-    /// In lower case, without the sign.
+    /// Each rule's sign (`true` allows) and its name in lower case.
     rules: Vec<(bool, String)>,
 }
 
 impl CommandRules {
-    /// All commands, or none.
+    /// Resets the rules to allow all commands or none.
     pub(super) fn set_all(&mut self, all: bool) {
         *self = CommandRules { from_all: all, rules: Vec::new() };
     }
@@ -155,14 +157,15 @@ impl CommandRules {
         self.from_all && self.rules.is_empty()
     }
 
-    /// Adds a rule, in place of earlier ones that it makes void.
+    /// Adds a rule and removes earlier rules that it supersedes.
     pub(super) fn add(&mut self, allowed: bool, name: &str) -> Result<(), BadCommand> {
         parse(allowed, name)?;
         self.add_any(allowed, name);
         Ok(())
     }
 
-    /// Adds a rule of a later release, too: it is kept, and see [`CommandRules::compile`].
+    /// Adds a rule without validating it, so that rules of later releases are preserved. See
+    /// [`CommandRules::compile`] for their effect.
     pub(super) fn add_any(&mut self, allowed: bool, name: &str) {
         let name = name.to_ascii_lowercase();
         let is_void = |(_, other): &(bool, String)| {
@@ -172,8 +175,8 @@ impl CommandRules {
         self.rules.push((allowed, name));
     }
 
-    /// The commands that they allow. Rules of a later release grant nothing here; if one takes a category away, `None`: it is not known what
-    /// remains.
+    /// Returns the set of commands that the rules allow. Rules of later releases grant nothing. Returns
+    /// `None` if such a rule removes a category, because the remaining commands are then unknown.
     pub(super) fn compile(&self) -> Option<CommandSet> {
         let mut set = CommandSet::new(self.from_all);
         for (allowed, name) in &self.rules {
@@ -183,7 +186,8 @@ impl CommandRules {
                     set.first_arguments.extend(number_of(spec).map(|number| (number, first)));
                 }
                 Ok(Named::Category(category)) => {
-                    // One that shares rights counts by the categories of the other: `DEL` is not as fast as `DELEX`.
+                    // An alias follows the categories of its base command, which may differ from its own:
+                    // `DELEX` is `@fast` but `DEL` is not.
                     let is_alias = |spec: &&CommandSpec| ALIASES.iter().any(|(name, _)| *name == spec.name);
                     for spec in table().iter().filter(|spec| !is_alias(spec)) {
                         if spec.all_categories().has(category) {

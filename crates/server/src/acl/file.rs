@@ -10,10 +10,12 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Longest file in bytes: as many users as there can be, each with its longest rules in the longest notation.
+/// The maximum file size in bytes. It allows for the maximum number of users, each with the longest rules in
+/// the most verbose notation.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The users of a file by name, with the rules as they are stored. The error describes all wrong lines.
+/// Reads the users of a file, as a map from name to rules in stored form. The error describes all invalid
+/// lines.
 pub(crate) fn read(file: &Path) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
     let mut text = Vec::new();
     let name = file.display();
@@ -60,7 +62,7 @@ fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
     Ok(user)
 }
 
-/// Writes all users. The file is replaced in one step, and only its owner may read it.
+/// Writes all users. The file is replaced atomically, and only its owner may read it.
 pub(crate) fn write(file: &Path, users: &UserTable, settings: &ServerSettings) -> std::io::Result<()> {
     let aside = file.with_extension("new");
     let write = || {

@@ -1,5 +1,6 @@
-//! Fuzz target for access rules, as administrators, ACL files and other nodes send them: any bytes give rules or an error, and what is listed, stored or
-//! sent with a script means the same as what was given.
+//! A fuzz target for ACL rules as they arrive from administrators, ACL files and other nodes. Any bytes must
+//! yield rules or an error, and rules must keep their meaning when they are listed, stored or sent with a
+//! script.
 
 use super::user::{User, merged, words};
 use super::{Namespace, Rights, file};

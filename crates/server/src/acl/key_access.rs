@@ -1,12 +1,12 @@
-//! What commands do with the keys that they name.
+//! The kind of access, read or write, that commands need to their keys.
 
 use kvorum_model::{Args, CommandSpec, Flags, Run};
 
-/// What is done with a key: bits.
+/// The bits of a key access mask.
 pub(super) const READ: u8 = 1;
 pub(super) const WRITE: u8 = 2;
 
-/// What a command does with a key.
+/// Returns the access mask that a command needs for a key with the key flags `words`.
 pub(super) fn access(spec: &CommandSpec, args: Args<'_>, words: &[&str]) -> u8 {
     let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
     let (reads, writes) = (has(&["access"]), has(&["insert", "update", "delete"]));
@@ -33,16 +33,17 @@ fn only_reads(mut operations: &[&[u8]]) -> bool {
     }
 }
 
-/// The only key of a command: word 1.
+/// The access of a command whose only key is argument 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OnlyKey {
     access: u8,
-    /// With more words it depends on the options what the command does with the key.
+    /// The maximum number of arguments for which `access` is valid. With more, the access depends on the
+    /// options.
     words_max: usize,
 }
 
 impl OnlyKey {
-    /// `None`: the command may have other keys, or none.
+    /// Returns `None` if the command may have other keys, or none.
     pub(super) fn of(spec: &CommandSpec) -> Option<OnlyKey> {
         let is_only = (spec.first_key, spec.last_key) == (1, 1) && spec.key_specs.is_empty();
         let is_plain =

@@ -7,22 +7,22 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Like events within this time are counted together.
+/// Identical events within this interval are merged into one entry.
 const GROUPED_WITHIN: Duration = Duration::from_secs(60);
 
 /// How many entries are compared with a new one.
 const COMPARED: usize = 10;
 
-/// Bytes of names that an entry keeps.
+/// The maximum length of a name in an entry, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Entries that are told by default.
+/// The number of entries returned by default.
 const TOLD: i64 = 10;
 
-/// Entries that can be kept at most.
+/// The upper bound for the configured number of entries.
 pub(crate) const ENTRIES_MAX: usize = 10_000;
 
-/// Something that was refused.
+/// A denied command or a failed login.
 pub(crate) struct Event {
     /// `command`, `key`, `channel`, `database` or `auth`.
     pub(crate) reason: &'static str,
@@ -53,7 +53,8 @@ struct Kept {
 pub(crate) struct AclLog(Mutex<Kept>);
 
 impl AclLog {
-    /// Adds an event, or counts it with a like one. The oldest go first.
+    /// Adds an event, or merges it into a recent identical one. Evicts the oldest entries beyond
+    /// `entries_max`.
     pub(crate) fn add(&self, mut event: Event, entries_max: usize) {
         let now = crate::time::since_epoch();
         for name in [&mut event.object, &mut event.user] {

@@ -36,7 +36,7 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The users of a server, and what they were refused.
+/// The users of a server and the log of their denied requests.
 #[derive(Default)]
 pub(crate) struct Acl {
     table: RwLock<Arc<UserTable>>,
@@ -48,7 +48,7 @@ pub(crate) struct Acl {
 }
 
 impl Acl {
-    /// The present users.
+    /// Returns the current users.
     pub(crate) fn table(&self) -> Arc<UserTable> {
         Arc::clone(&self.table.read())
     }

@@ -1,4 +1,4 @@
-//! Patterns of keys and channels. Nearly all name one key or begin with a prefix, and are compared without a look for wildcards.
+//! Key and channel patterns. Nearly all are an exact name or a prefix, and are matched without glob matching.
 
 use bytes::Bytes;
 use kvorum_model::{Case, glob_match, literal_prefix};
@@ -24,7 +24,7 @@ impl Pattern {
         }
     }
 
-    /// What everything begins with that matches.
+    /// Returns the literal prefix that all matches share.
     pub(super) fn start(&self) -> Bytes {
         match self {
             Pattern::All => Bytes::new(),
@@ -37,7 +37,7 @@ impl Pattern {
         match self {
             Pattern::All => true,
             Pattern::Exact(exact) => exact == text,
-            // The first byte tells most prefixes apart, without a call.
+            // Comparing the first byte rejects most keys without a function call.
             Pattern::Prefix(prefix) => text.first() == prefix.first() && text.starts_with(prefix),
             Pattern::Glob(glob) => glob_match(glob, text, Case::Exact),
         }

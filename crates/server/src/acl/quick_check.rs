@@ -1,14 +1,17 @@
-//! The short way of the check: most commands work on one key, word 1, and name nothing else that a user needs a right to.
+//! The fast path of the permission check. Most commands have one key, in argument 1, and name nothing else
+//! that requires a permission.
 //!
-//! What such a command does with its key is found out once, so that the check is one look at the user's commands and one at the patterns. It only
-//! says yes. Everything else, and the reason of a refusal, is left to [`Rights::check`].
+//! The key access of such a command is precomputed, so the check is one lookup in the user's commands and one
+//! pass over the key patterns. The fast path can only allow a command. All other cases, and the reason for a
+//! denial, are left to [`Rights::check`].
 
 use super::commands::with_only_key;
 use super::rights::{Namespace, Rights};
 use kvorum_model::{Args, CommandSpec};
 
 impl Rights {
-    /// Whether the user surely may run a command: of nearly all that are allowed this is known at once. If not, [`Rights::check`] decides.
+    /// Returns `true` if the fast path shows that the user may run a command, as it does for nearly all
+    /// allowed commands. Otherwise [`Rights::check`] decides.
     pub(crate) fn surely_allow(
         &self,
         spec: &'static CommandSpec,
@@ -37,7 +40,8 @@ mod tests {
         Rights::new(b"u", &user)
     }
 
-    /// The short way may never allow what the check refuses, and is of no use if it knows few commands.
+    /// The fast path must never allow what the full check denies, and it must cover many commands to be
+    /// useful.
     #[test]
     fn says_of_every_command_what_the_check_says() {
         let users = [

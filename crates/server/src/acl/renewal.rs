@@ -1,4 +1,4 @@
-//! Changes of the users: made here or at another node, and their effect on open connections.
+//! Changes to users, made on this node or another, and their effect on open connections.
 
 use super::{DEFAULT, UserTable, file};
 use crate::clients::Client;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Attempts while other administrators change users.
+/// The maximum number of attempts when other administrators change users concurrently.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Pause before `users_file` is read again that could not be used.
+/// The delay before `users_file` is read again after a failure.
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// New rules of users; `None`: the user is deleted.
@@ -45,8 +45,8 @@ pub(crate) async fn change<T>(
     Err(ErrorReply::new("BUSY other administrators change users at the same time: nothing was changed"))
 }
 
-/// Compiles the newest users, if there are newer ones. Connections of deleted users are closed, and those with a subscription that is not allowed
-/// any more.
+/// Compiles the users if there is a newer version. Closes the connections of deleted users and connections
+/// with a subscription that is no longer allowed.
 pub(crate) fn renew(shared: &Shared) {
     let (before, table) = {
         let mut present = shared.acl.table.write();
@@ -107,7 +107,7 @@ async fn follow_changes(shared: Arc<Shared>) {
     if !shared.node.knows_users() {
         shared.node.cluster_until(|cluster| cluster.version > 0).await;
         renew(&shared);
-        // Connections that were opened before must log in now, also if there are no users.
+        // Connections opened earlier must authenticate now, even if there are no users.
         shared.renew_sessions();
     }
     while shared.acl.is_awaited.load(Relaxed) {
@@ -128,7 +128,8 @@ async fn follow_changes(shared: Arc<Shared>) {
     }
 }
 
-/// Does what the settings ask of the users at the start. In a cluster that waits for its map, and clients wait for it.
+/// Applies the user-related settings at startup. In a cluster this is deferred until the cluster map is
+/// known, and clients are not served until then.
 pub(crate) async fn prepare(shared: &Shared) -> Result<(), String> {
     renew(shared);
     let settings = shared.settings();

@@ -1,4 +1,5 @@
-//! The compiled rights of a user: immutable, shared by its connections, and asked before each command.
+//! The compiled permissions of a user. They are immutable, shared by the user's connections, and checked
+//! before each command.
 
 use super::commands::CommandSet;
 use super::key_access::{READ, WRITE, access};
@@ -11,19 +12,20 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Keyspace, Reply, Run, S
 use kvorum_node::{NamespaceId, STRONG_NAMESPACES};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// Why a command is refused. Of several selectors the one counts that came furthest.
+/// The reason why a command is denied. With several selectors, the reason comes from the one that passed the
+/// most checks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Denied {
     Command,
-    /// The namespace that it works on or names.
+    /// The namespace that the command operates on or names is not allowed.
     Database,
-    /// A key or channel, and its place among those of the command.
+    /// The denied key or channel, with its index among those of the command.
     Key(usize, Bytes),
     Channel(usize, Bytes),
 }
 
 impl Denied {
-    /// The word of `ACL LOG` and the audit log.
+    /// Returns the reason as it appears in `ACL LOG` and the audit log.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Denied::Command => "command",
@@ -33,7 +35,7 @@ impl Denied {
         }
     }
 
-    /// The event of the audit log, to which its place and client are to be added.
+    /// Returns the audit event. The caller adds the namespace and the client.
     pub(crate) fn event(&self, spec: &CommandSpec, user: &Bytes) -> audit::Event {
         let event = audit::Event::new("denied").with("user", user).with("command", spec.name);
         let event = event.with("reason", self.reason());
@@ -43,7 +45,7 @@ impl Denied {
         }
     }
 
-    /// What was refused.
+    /// Returns the name of the denied command, key or channel.
     pub(crate) fn object(&self, spec: &CommandSpec) -> Bytes {
         match self {
             Denied::Command | Denied::Database => Bytes::from_static(spec.name.as_bytes()),
@@ -52,11 +54,11 @@ impl Denied {
     }
 }
 
-/// Which keys of a folder a user may see.
+/// The keys under a prefix that a user may see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Below {
     All,
-    /// At most some that begin like one of these.
+    /// At most the keys that start with one of these prefixes.
     Some(Vec<Bytes>),
 }
 
@@ -66,7 +68,8 @@ pub(super) struct Databases {
     /// A bit for each namespace with a number.
     numbers: u64,
     names: Vec<Bytes>,
-    /// The id of the namespace that was found among the names last, and one more: ids keep their names.
+    /// Caches the id, plus one, of the namespace most recently found in `names`. This is safe because an id
+    /// never changes its name.
     known: AtomicU32,
 }
 
@@ -96,7 +99,7 @@ impl Databases {
     }
 }
 
-/// The namespace of a command, and how its name is found out.
+/// The namespace of a command, with a function that looks up its name.
 #[derive(Clone, Copy)]
 pub(crate) struct Namespace<'n> {
     pub(crate) id: NamespaceId,
@@ -107,18 +110,18 @@ pub(crate) struct Namespace<'n> {
 #[derive(Debug)]
 pub(super) struct Compiled {
     pub(super) commands: CommandSet,
-    /// `None`: all.
+    /// The allowed key patterns with their access masks, or `None` for all keys.
     keys: Option<Vec<(u8, Pattern)>>,
-    /// `None`: all.
+    /// The allowed channel patterns, or `None` for all channels.
     channels: Option<Vec<(Bytes, Pattern)>>,
-    /// `None`: all.
+    /// The allowed namespaces, or `None` for all namespaces.
     pub(super) databases: Option<Databases>,
 }
 
-/// What a user may do; by default nothing.
+/// The permissions of a user. The default value allows nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Rights {
-    /// Everything.
+    /// Whether everything is allowed.
     is_all: bool,
     user: Bytes,
     pub(super) selectors: Vec<Compiled>,
@@ -126,7 +129,8 @@ pub(crate) struct Rights {
     script_rules: Option<Bytes>,
 }
 
-/// What a command does with all keys of its namespace, if it concerns them without naming any.
+/// Returns the access that a command needs to all keys of its namespace, if it affects them without naming
+/// any.
 fn access_to_all(spec: &CommandSpec) -> Option<u8> {
     match spec.run {
         Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll) => Some(WRITE),
@@ -141,13 +145,13 @@ fn needs_namespace(spec: &CommandSpec) -> bool {
     match spec.run {
         Run::Data(_) | Run::Keyspace(_) => true,
         Run::Session(SessionCommand::ClusterGetKeysInSlot | SessionCommand::ClusterCountKeysInSlot) => true,
-        // Shard channels stand where keys do.
+        // Shard channels are declared as keys, but need no namespace.
         Run::Session(_) => spec.takes_keys() && !spec.flags.has(Flags::PUBSUB),
         Run::Answer(_) | Run::Container => false,
     }
 }
 
-/// The namespaces that a command names.
+/// Returns the namespace that a command names in its arguments.
 fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     match spec.run {
         Run::Session(SessionCommand::Select) => args.get(1),
@@ -280,7 +284,7 @@ impl Rights {
         };
         let selectors = std::iter::once(&user.root).chain(&user.others).filter(allows);
         let compiled = |selector: &Selector| {
-            // They were compared by name: here no id is known.
+            // Namespaces were matched by name above, because no id is known here.
             Compiled::of(selector).map(|compiled| Compiled { databases: None, ..compiled })
         };
         let selectors = selectors.filter_map(compiled).collect();
@@ -297,7 +301,7 @@ impl Rights {
         &self.user
     }
 
-    /// What the user's scripts must obey; `None`: they may do everything.
+    /// Returns the rules that the user's scripts must obey, or `None` if they are unrestricted.
     pub(crate) fn script_rules(&self) -> Option<&Bytes> {
         self.script_rules.as_ref()
     }
@@ -322,7 +326,8 @@ impl Rights {
         Err(furthest)
     }
 
-    /// Refuses `SORT … BY` and `GET` of keys that the command makes itself, unless the user may read all keys.
+    /// Denies the `BY` and `GET` options of `SORT`, which compute key names, unless the user may read all
+    /// keys.
     pub(crate) fn check_made_keys(
         &self,
         spec: &'static CommandSpec,
@@ -344,7 +349,7 @@ impl Rights {
         )))
     }
 
-    /// Whether the user may do something with all keys of all namespaces.
+    /// Returns whether the user may run this command and read all keys of all namespaces.
     pub(crate) fn may_read_everything(&self, spec: &'static CommandSpec) -> bool {
         let may = |one: &Compiled| {
             one.databases.is_none() && one.may_touch_all(READ) && one.commands.has(spec, Args::new(&[]))
@@ -352,7 +357,7 @@ impl Rights {
         self.is_all || self.selectors.iter().any(may)
     }
 
-    /// Whether the user may read all keys of a namespace by this command.
+    /// Returns whether the user may read all keys of a namespace with this command.
     pub(crate) fn may_read_all(&self, spec: &'static CommandSpec, namespace: Namespace<'_>) -> bool {
         let may = |one: &Compiled| {
             one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
@@ -362,7 +367,7 @@ impl Rights {
         self.is_all || self.selectors.iter().any(may)
     }
 
-    /// Whether the user may know of a namespace of this name.
+    /// Returns whether the user may see the namespace with this name.
     pub(crate) fn may_name(&self, database: &[u8]) -> bool {
         self.is_all || self.selectors.iter().any(|one| one.may_name(database))
     }
@@ -372,7 +377,7 @@ impl Rights {
         self.is_all || self.selectors.iter().any(|one| one.may_listen(name, is_pattern))
     }
 
-    /// Whether the user may read a key, and learn of it by this command.
+    /// Returns whether the user may run this command and read `key` in the namespace.
     pub(crate) fn may_read(&self, spec: &'static CommandSpec, namespace: Namespace<'_>, key: &[u8]) -> bool {
         let may = |one: &Compiled| {
             one.may_touch(key, READ)
@@ -401,7 +406,7 @@ impl Rights {
         self.selectors.iter().any(may)
     }
 
-    /// Which of the keys that begin so the user may see in the reply to this command.
+    /// Returns which of the keys that start with `prefix` the user may see in the reply to this command.
     pub(crate) fn sees_below(
         &self,
         spec: &'static CommandSpec,
@@ -428,7 +433,7 @@ impl Rights {
         if self.is_all { Below::All } else { Below::Some(places) }
     }
 
-    /// Removes the keys from a reply that the user may not access: `SCAN` and `KEYS` tell of all.
+    /// Removes keys that the user may not access from a reply to `SCAN` or `KEYS`, which list all keys.
     pub(crate) fn filter(
         &self,
         spec: &'static CommandSpec,

@@ -1,4 +1,5 @@
-//! The rights of scripts. Each of their commands is checked where the script runs, with the rules of its caller, and refusals are noted there.
+//! Permission checks for scripts. Each command of a script is checked against the caller's rules on the node
+//! where the script runs, and denials are logged on that node.
 
 use super::{Event, Namespace, Rights};
 use crate::shared::Shared;
@@ -11,7 +12,7 @@ struct Guard {
     rights: Rights,
     /// The name of the namespace in which the script runs.
     namespace: String,
-    /// For the logs; gone once the server has ended.
+    /// Used to log denials. It cannot be upgraded once the server has stopped.
     shared: Weak<Shared>,
 }
 
@@ -20,7 +21,8 @@ pub(crate) fn guard_of(shared: Weak<Shared>, rules: &[u8], namespace: &str) -> A
     Arc::new(Guard { rights: Rights::of_script(rules, namespace), namespace: namespace.to_owned(), shared })
 }
 
-/// The rules are those of the script's namespace only, so it is not looked at.
+/// Returns a placeholder namespace. The rules were compiled for the script's namespace only, so it is never
+/// checked.
 fn here() -> Namespace<'static> {
     Namespace { id: NamespaceId::ZERO, name: &String::new }
 }

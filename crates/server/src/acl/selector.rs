@@ -1,4 +1,5 @@
-//! A selector: rules about commands, keys, channels and namespaces that count together. Each user has one, and may have more in parentheses.
+//! A selector: a set of rules about commands, keys, channels and namespaces that are evaluated together. Each
+//! user has a root selector and may have more in parentheses.
 
 use super::commands::{BadCommand, CommandRules};
 use super::key_access::{READ, WRITE};
@@ -19,7 +20,7 @@ pub(crate) enum BadRule {
 }
 
 impl BadRule {
-    /// Redis' text.
+    /// Returns Redis' error message.
     pub(crate) fn text(self) -> &'static str {
         match self {
             BadRule::Syntax => "Syntax error",
@@ -51,24 +52,25 @@ impl From<BadCommand> for BadRule {
     }
 }
 
-/// The rules of a selector, as they were given. New ones allow nothing, in all namespaces.
+/// The rules of a selector, as they were given. A new selector allows no commands, keys or channels, and does
+/// not restrict namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
     pub(super) all_keys: bool,
-    /// Patterns of keys, and what may be done with these.
+    /// Key patterns, each with its access mask.
     pub(super) keys: Vec<(u8, Bytes)>,
     pub(super) all_channels: bool,
     pub(super) channels: Vec<Bytes>,
     /// Names of namespaces; `None`: all.
     pub(super) databases: Option<Vec<Bytes>>,
     pub(super) commands: CommandRules,
-    /// Set by a rule of a later release: the selector grants nothing here.
+    /// Whether the selector contains a rule of a later release, in which case it grants nothing.
     pub(super) is_unknown: bool,
-    /// Such rules, so that they are not lost.
+    /// The rules of later releases, kept so that they are not lost.
     unknown: Vec<Bytes>,
 }
 
-/// Whether a text has bytes that the notation of rules can't express.
+/// Returns whether `text` contains whitespace or NUL, which the rule syntax cannot express.
 pub(super) fn has_spaces(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }
@@ -109,11 +111,12 @@ impl Selector {
         Ok(())
     }
 
-    /// Applies a rule that was checked when it was made. One that only later releases know is kept, and grants nothing.
+    /// Applies a stored rule, which was validated when it was created. A rule that only later releases
+    /// understand is kept but grants nothing.
     pub(super) fn apply_stored(&mut self, rule: &[u8]) {
         match (self.apply(rule), rule) {
             (Ok(()), _) => {}
-            // It has no effect.
+            // The pattern is redundant.
             (Err(BadRule::AfterAllKeys | BadRule::AfterAllChannels), _) => {}
             (Err(_), [sign @ (b'+' | b'-'), name @ ..]) => {
                 self.commands.add_any(*sign == b'+', &String::from_utf8_lossy(name));
@@ -176,7 +179,7 @@ impl Selector {
             let sign: &[u8] = match *access {
                 READ => b"%R~",
                 WRITE => b"%W~",
-                // `~*` would be read as `allkeys`, which takes the place of all patterns.
+                // `~*` would be parsed as `allkeys`, which replaces all patterns.
                 _ if &pattern[..] == b"*" => b"%RW~",
                 _ => b"~",
             };

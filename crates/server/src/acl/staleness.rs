@@ -17,7 +17,8 @@ pub(super) async fn watch(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     let mut seconds: u32 = 0;
     while shared.node.is_clustered() {
-        // Ticks that a pause of the process has missed come at once, so the pause counts if the node is still cut off.
+        // Ticks missed while the process was paused fire immediately, so the pause counts if the node is
+        // still cut off.
         ticks.tick().await;
         seconds = if shared.node.reaches_majority() { 0 } else { seconds.saturating_add(1) };
         let is_stale = seconds >= SECONDS_MAX;

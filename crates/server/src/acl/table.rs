@@ -8,7 +8,7 @@ use kvorum_node::Users;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-/// Those of the user `default` before `ACL` has changed it.
+/// The permissions of the user `default` until `ACL` changes that user.
 static ALL: LazyLock<Arc<Rights>> =
     LazyLock::new(|| Arc::new(Rights::new(DEFAULT, &User::with_all_rights(None))));
 
@@ -18,7 +18,8 @@ struct Known {
     rights: Arc<Rights>,
 }
 
-/// All users. `default` is among them only if `ACL` has changed it: until then the password of the settings counts.
+/// All users. `default` is included only if `ACL` has changed it; until then the password in the settings
+/// applies.
 #[derive(Default)]
 pub(crate) struct UserTable {
     pub(crate) version: u64,
@@ -75,7 +76,7 @@ impl UserTable {
         }
     }
 
-    /// What a user can log in with, as hashes; `None`: it can't.
+    /// Returns a user's password hashes, or `None` if the user cannot log in.
     pub(crate) fn passwords(&self, settings: &ServerSettings, name: &[u8]) -> Option<String> {
         self.user(settings, name)?.passwords()
     }
@@ -94,7 +95,7 @@ impl UserTable {
         self.names().into_iter().filter_map(line).collect()
     }
 
-    /// The rights of a user whose certificate has these names: the first that is a user's. A user who is off can't log in.
+    /// Returns the permissions of the first enabled user among the `names` in a certificate.
     pub(crate) fn named(&self, names: &[String]) -> Option<Arc<Rights>> {
         let user = |name: &String| match self.users.get(name.as_bytes()) {
             Some(known) => known.user.on.then(|| Arc::clone(&known.rights)),
@@ -103,7 +104,8 @@ impl UserTable {
         names.iter().find_map(user)
     }
 
-    /// The rights of a user who gives this password; `None`: there is no such user, or the password is another one.
+    /// Checks a password and returns the user's permissions, or `None` if there is no such user or the
+    /// password is not accepted.
     pub(crate) fn log_in(
         &self,
         settings: &ServerSettings,

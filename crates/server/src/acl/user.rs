@@ -16,7 +16,7 @@ const PASSWORD_BYTES_ADVISED: usize = 16;
 pub(crate) fn hash(password: &[u8]) -> String {
     let mut hex = String::with_capacity(64);
     for byte in Sha256::digest(password) {
-        // Writing to a String can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(hex, "{byte:02x}");
     }
     hex
@@ -28,7 +28,7 @@ pub(crate) fn same(secret: &[u8], given: &[u8]) -> bool {
     std::hint::black_box(differences) == 0 && secret.len() == given.len()
 }
 
-/// A rule that was refused, as it was given; without what it says of a password.
+/// An invalid rule as it was given, with any password redacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub(crate) rule: String,
@@ -40,7 +40,7 @@ pub(crate) struct Refused {
 pub(crate) struct User {
     pub(super) on: bool,
     pub(super) nopass: bool,
-    /// Hashes.
+    /// The hashes of the passwords.
     passwords: Vec<String>,
     /// The rules outside of parentheses.
     pub(super) root: Selector,
@@ -48,7 +48,8 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// The user `default` before `ACL` has changed it: it may do all, with the password of the settings.
+    /// Creates the user `default` as it is until `ACL` changes it: with all permissions and the password from
+    /// the settings.
     pub(crate) fn with_all_rights(password: Option<&str>) -> User {
         let mut user = User { on: true, nopass: password.is_none(), ..User::default() };
         user.passwords.extend(password.map(|password| hash(password.as_bytes())));
@@ -112,13 +113,13 @@ impl User {
         Ok(())
     }
 
-    /// What it can log in with, in a form that changes whenever that does; `None`: it is off.
+    /// Returns a string that changes whenever the user's credentials do, or `None` if the user is disabled.
     pub(super) fn passwords(&self) -> Option<String> {
         let hashes = || if self.nopass { "nopass".to_owned() } else { self.passwords.join(" ") };
         self.on.then(hashes)
     }
 
-    /// Whether it may log in with this password.
+    /// Returns whether the user may log in with this password.
     pub(super) fn accepts(&self, password: &[u8]) -> bool {
         if !self.on || self.nopass {
             return self.on;
@@ -133,13 +134,13 @@ impl User {
         for rule in merged(words(rules)).unwrap_or_default() {
             if let [b'(', inner @ .., b')'] = &rule[..] {
                 let mut selector = Selector::default();
-                // Without any rule it grants nothing.
+                // A selector without rules grants nothing.
                 if !words(inner).any(ends_selector) {
                     words(inner).for_each(|rule| selector.apply_stored(rule));
                 }
                 user.others.push(selector);
             } else if user.apply(&rule).is_err() && !matches!(rule.first(), Some(b'<' | b'!')) {
-                // A password that can't be taken away is not there.
+                // A failed removal of a password is ignored, because that password is not present.
                 user.root.apply_stored(&rule);
             }
         }
@@ -192,7 +193,7 @@ fn checked(hash: &[u8]) -> Result<String, BadRule> {
     text.map(str::to_owned).ok_or(BadRule::BadHash)
 }
 
-/// A rule in an error. Errors get into logs of clients, so passwords are left out.
+/// Formats a rule for an error message. Passwords are redacted, because errors end up in client logs.
 fn shown(rule: &[u8]) -> String {
     match rule {
         [sign @ (b'>' | b'<' | b'#' | b'!'), ..] => format!("{}(redacted)", char::from(*sign)),
@@ -205,7 +206,7 @@ pub(crate) fn has_short_password(rules: &[Vec<u8>]) -> bool {
     rules.iter().any(|rule| rule.first() == Some(&b'>') && rule.len() <= PASSWORD_BYTES_ADVISED)
 }
 
-/// Whether a name can be that of a user.
+/// Returns whether `name` is a valid user name.
 pub(crate) fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && !has_spaces(name)
 }
@@ -215,12 +216,13 @@ pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|byte| has_spaces(&[*byte])).filter(|word| !word.is_empty())
 }
 
-/// Whether a rule can't be within a selector: read again, it would end it, and the rules behind it would count for all that the user does.
+/// Returns whether a rule is invalid inside a selector. When parsed again it would close the selector, and
+/// the rules after it would apply to the root selector.
 fn ends_selector(rule: &[u8]) -> bool {
     rule.ends_with(b")")
 }
 
-/// Puts selectors together that come as several words. The error is the word that opens one without an end.
+/// Joins selectors that span several words. The error is the word that opens an unclosed selector.
 pub(crate) fn merged<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut all = Vec::new();
     // The word that opened a selector, and the selector so far.
@@ -244,7 +246,7 @@ pub(crate) fn merged<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Ve
     }
 }
 
-/// The name and the rules of a line of an ACL file.
+/// Formats a line of an ACL file from a name and rules.
 pub(super) fn line(name: &[u8], rules: &[u8]) -> Bytes {
     [&b"user "[..], name, b" ", rules].concat().into()
 }
@@ -265,7 +267,7 @@ mod tests {
         String::from_utf8(user.text()).unwrap()
     }
 
-    // Beside what Redis 7.0.15 prints; later ones keep the order of the rules about commands.
+    // Compared with the output of Redis 7.0.15. Later versions keep the order of the command rules.
     #[test]
     fn rules_are_shown_as_redis_does() {
         let hash = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";

@@ -1,9 +1,9 @@
-//! Commands that wait until a list or a sorted set has elements, such as `BLPOP`, or a stream new
+//! Blocking commands such as `BLPOP`, which wait until a list or sorted set has elements or a stream has new
 //! entries.
 //!
-//! The command of a client that waits is executed again when it is its turn and a key was written:
-//! by the client, or [for it](crate::waiter). So a pop is a write like any other: committed,
-//! replicated, and answered once it is durable.
+//! A blocked command is executed again when its client is first in the queue and a key was written, either by
+//! the client itself or [on its behalf](crate::waiter). A pop is therefore an ordinary write: it is committed
+//! and replicated, and its reply is sent once it is durable.
 
 use super::pipeline::Pipeline;
 use super::repeats;
@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The first client of a queue tries this often, whether or not it has heard of a write: a node that
-/// fails, or a connection that breaks, may have written a key and told no client.
+/// The interval at which the first client of a queue retries without being notified of a write. A node
+/// failure or a broken connection can lose the notification.
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
-/// Pause after a pop that was surely not executed because its shard has no leader or no capacity.
+/// The pause after a pop that was definitely not executed because its shard has no leader or no capacity.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a new command ignores the end of its connection. A client such as `echo BRPOP … | nc` closes its
@@ -35,14 +35,15 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
 /// The kind of error with which an attempt reports that its client has gone.
 const CLIENT_GONE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 
-/// A command that waits, with a copy of its words: the connection needs no input buffer meanwhile.
+/// A blocked command with an owned copy of its arguments, so that the connection needs no input buffer while
+/// it waits.
 pub(super) struct Waiting {
     command: Arc<WaitingCommand>,
     tries: Tries,
     until: Option<Instant>,
 }
 
-/// What one execution came to.
+/// The result of one execution of the command.
 pub(super) struct Attempt {
     pub(super) reply: Reply,
     pub(super) commit: Option<Commit>,
@@ -52,32 +53,32 @@ pub(super) struct Attempt {
     guard: Option<PopGuard>,
 }
 
-/// What ends a rest of a waiting client.
+/// The event that wakes a blocked client.
 enum Event {
-    /// It is to look at its keys.
+    /// The client should try its keys again.
     Call,
-    /// It has waited enough, and is answered this if it has got nothing.
+    /// The wait is over. The client gets this reply unless it has received elements.
     Over(Reply),
-    /// It is gone, or the server stops.
+    /// The client has disconnected, or the server is stopping.
     Gone,
 }
 
-/// How a waiting client tries its keys.
+/// The retry state of a blocked client.
 pub(super) struct Tries {
-    /// Executes under this idempotency key; in a cluster always, so that a pop whose answer is lost
-    /// is asked for again, not executed again.
+    /// The idempotency key of the attempts. It is always set in a cluster, so that retrying a pop whose reply
+    /// was lost returns that reply instead of popping again.
     id: Option<Bytes>,
     /// Whether the client has chosen the idempotency key.
     is_named: bool,
-    /// Whether each key is tried by itself, because they are in different shards.
+    /// Whether each key is tried separately, because the keys are in different shards.
     is_apart: bool,
-    /// Whether this is the first try, for which errors count that later ones ignore.
+    /// Whether this is the first attempt, which reports errors that later attempts ignore.
     is_first: bool,
-    /// Set after a try that was refused for the moment: when to try again.
+    /// The delay before the next attempt, set after a temporary failure.
     pause: Option<Duration>,
     /// The error of the last attempt under the client's own key, if that attempt was refused.
     refusal: Option<Reply>,
-    /// Whether the client tries again without having heard of a write.
+    /// Whether the client is retrying without having been notified of a write.
     is_late: bool,
     /// The end of [`HALF_CLOSE_GRACE`]; `None` once every key has been tried.
     grace_until: Option<Instant>,
@@ -100,8 +101,8 @@ impl Attempt {
 }
 
 impl Pipeline {
-    /// Executes a command that may wait. If it has to and `may_defer`, it waits only in
-    /// [`wait_deferred`](Pipeline::wait_deferred), after its input was freed.
+    /// Executes a command that may block. If it has to block and `may_defer` is set, the wait is deferred to
+    /// [`wait_deferred`](Pipeline::wait_deferred), after the input buffer has been freed.
     pub(super) async fn pop_or_wait(
         &mut self,
         request: Request<'_>,
@@ -110,7 +111,7 @@ impl Pipeline {
     ) -> io::Result<()> {
         self.session.client.facts.lock().last_command = request.spec.name;
         let Ok(call) = BlockingCall::parse(request.spec, request.args) else {
-            // The command itself answers with the error.
+            // Let the command itself produce the error reply.
             return self.execute(&mut vec![request], wire).await;
         };
         if call.last_ids().is_empty() {
@@ -157,7 +158,8 @@ impl Pipeline {
         let command = WaitingCommand { spec: request.spec, namespace: request.namespace, words };
         let waiting = Waiting { command: Arc::new(command), tries, until };
         if may_defer {
-            // With its idempotency key: if the first try is executed late, the next one finds what it has taken.
+            // `tries` keeps the idempotency key: if the first attempt is executed late, the next one returns
+            // the elements that it popped.
             self.waiting = Some(Box::new(waiting));
             return Ok(());
         }
@@ -216,7 +218,7 @@ impl Pipeline {
         let reply = loop {
             let (paused, generation) = (self.session.is_held_until(command.spec), shared.generation());
             if paused.is_none() {
-                // The user may have lost its rights since.
+                // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
                     let refusal = Reply::Error(error);
                     shared.tally.failed(&refusal);
@@ -245,7 +247,8 @@ impl Pipeline {
                 }
             }
             if let Event::Over(reply) = event {
-                // Nil would tell a client that retries that its earlier attempt has popped nothing.
+                // Prefer the last error: nil would wrongly suggest to a retrying client that its earlier
+                // attempt popped nothing.
                 break tries.refusal.take().unwrap_or(reply);
             }
         };
@@ -253,7 +256,8 @@ impl Pipeline {
         self.answer(reply, wire).await
     }
 
-    /// Waits until the client is to look at its keys, or has waited enough. `until`: the end of its wait, and of the pause if clients are paused.
+    /// Waits until the client should retry its keys or its wait is over. `until` is the command's deadline,
+    /// and `paused` is the end of `CLIENT PAUSE`, if one is active.
     async fn until_event(
         &self,
         place: &Place,
@@ -288,13 +292,13 @@ impl Pipeline {
         }
     }
 
-    /// Closes the connection of a client that is gone, or that the server leaves.
+    /// Closes the connection because the client has disconnected or the server is stopping.
     fn leave(&mut self) -> io::Result<()> {
         self.close();
         Ok(())
     }
 
-    /// Tries the keys for which it is the client's turn. Returns whether the client was answered.
+    /// Tries the keys for which it is the client's turn. Returns whether the client got a reply.
     async fn try_keys(
         &mut self,
         request: Request<'_>,
@@ -309,7 +313,7 @@ impl Pipeline {
             let attempt = self.attempt(request, tries, wire).await?;
             let is_wrong = attempt.code() == "WRONGTYPE" && !is_first && call.reader.is_none();
             if !(tries.is_apart_after(&attempt, call) || is_wrong && call.keys.len() > 1) {
-                // A list that has become something else is waited for still.
+                // The client stays blocked if its key has changed to another type.
                 let is_ignored = is_wrong && self.wrong_type(request, call, 0, wire).await?.is_some();
                 return self.settle_unless(is_ignored, request, attempt, tries, wire).await;
             }
@@ -331,7 +335,7 @@ impl Pipeline {
         Ok(false)
     }
 
-    /// Answers the client, unless it has to wait on. Returns whether it did.
+    /// Replies to the client unless it has to keep waiting. Returns whether it replied.
     async fn settle_unless(
         &mut self,
         is_ignored: bool,
@@ -352,7 +356,8 @@ impl Pipeline {
         Ok(true)
     }
 
-    /// The error, if a key holds another type than the command waits for.
+    /// Returns the `WRONGTYPE` error if the key at index `at` holds a different type than the command waits
+    /// for.
     async fn wrong_type(
         &mut self,
         request: Request<'_>,
@@ -470,7 +475,8 @@ async fn has_ended(wire: &mut Wire) -> bool {
     }
 }
 
-/// Resolves when the client has closed its side of the connection, but not before `from`, and never without.
+/// Resolves when the client has closed its side of the connection, but not before `from`. Never resolves if
+/// `from` is `None`.
 async fn until_gone(wire: &mut Wire, from: Option<Instant>) {
     match from {
         None => return std::future::pending().await,
@@ -480,20 +486,21 @@ async fn until_gone(wire: &mut Wire, from: Option<Instant>) {
     wire.until_ended().await;
 }
 
-/// What the client of a call waits for.
+/// Returns the kind of wait queue for a call.
 fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> Kind {
     let group = call.reader.map(|[group, _]| Bytes::copy_from_slice(group));
     Kind { namespace, tag: call.tag, group }
 }
 
 impl Tries {
-    /// Whether others may execute the command for the client.
+    /// Returns whether other connections may execute the command on the client's behalf.
     fn may_be_left(&self) -> bool {
         self.id.is_none() && !self.is_apart && self.pause.is_none()
     }
 
-    /// Whether the keys turn out to be in different shards, so that each is to be tried by itself.
-    /// Under the client's own idempotency key that is refused: its retry could pop another key.
+    /// Switches to trying each key separately if `attempt` shows that the keys are in different shards, and
+    /// returns whether that mode is on. The switch is not made under a client-chosen idempotency key, because
+    /// the client's retry could pop a different key.
     fn is_apart_after(&mut self, attempt: &Attempt, call: &BlockingCall<'_>) -> bool {
         self.is_apart |= attempt.code() == "CROSSSLOT" && call.keys.len() > 1 && !self.is_named;
         self.is_apart

@@ -22,10 +22,12 @@ use tokio::task::JoinSet;
 /// buffer, and still does not block the thread's other connections for long.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// A connection moves to another thread after so many batches on the wrong one: for fewer that is not worth it.
+/// The number of consecutive batches on the wrong thread after which a connection migrates. For fewer batches
+/// a migration is not worth its cost.
 const BATCHES_BEFORE_MOVE: u32 = 16;
 
-/// Serves a client until either side ends it. This task stays on the connection's `home` thread, and owns the one that serves it on another.
+/// Serves a client until either side closes the connection. This task stays on the connection's `home` thread
+/// and owns the task that serves the connection on any other thread.
 pub(crate) async fn serve(
     stream: Stream,
     shared: Arc<Shared>,
@@ -61,7 +63,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The time of a connection on one thread.
+/// The context for serving a connection on one thread, until it migrates.
 struct Stay {
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -128,8 +130,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Executes the received input and whatever has arrived behind it, then sends all replies after
-    /// a single wait for durability. Returns when the client has read the replies or sent more.
+    /// Executes the received input and any input that has arrived since, then sends all replies after a
+    /// single wait for durability. Returns when the client has read the replies or sent more.
     async fn serve_batch(&mut self, wire: &mut Wire) -> io::Result<()> {
         let mut taken = 0;
         loop {
@@ -141,8 +143,8 @@ impl Connection {
             match self.input.receive_more(wire).await {
                 None => break,
                 Some(Ok(received)) if received > 0 => {}
-                // The client has closed its side, or the connection is broken. The commands before
-                // that are answered anyway, in case the client still reads.
+                // The client has closed its side, or the connection is broken. The preceding commands still
+                // get their replies, in case the client is still reading.
                 Some(_) => {
                     self.pipeline.close();
                     break;
@@ -150,7 +152,7 @@ impl Connection {
             }
         }
         self.pipeline.flush(wire).await?;
-        // A subscriber goes on to wait for messages, too.
+        // A subscriber must not wait here, because it also has to wait for messages.
         if self.pipeline.is_listening() { Ok(()) } else { wire.until_more().await }
     }
 

@@ -9,15 +9,16 @@ use std::io;
 use std::time::Duration;
 
 impl Pipeline {
-    /// Whether a request is answered page by page.
+    /// Returns whether a request is a `KEYS` whose reply is sent page by page.
     pub(super) fn lists_keys(&self, request: &Request<'_>) -> bool {
-        // Of users with rules only the keys are counted that they may see, so all have to be read first.
+        // For a restricted user the count includes only visible keys, so all keys must be read first.
         matches!(request.spec.run, Run::Keyspace(Keyspace::Keys))
             && self.session.is_free()
             && !self.shared().node.is_clustered()
     }
 
-    /// Answers `KEYS`. Returns how long that took, without the time in which the client reads.
+    /// Executes `KEYS` and sends the reply. Returns the duration, excluding the time spent waiting for the
+    /// client to read.
     pub(super) async fn list_keys(&mut self, request: &Request<'_>, wire: &mut Wire) -> io::Result<Duration> {
         let list = match KeyList::new(&self.shared().node, request) {
             Ok(list) => list,

@@ -1,4 +1,5 @@
-//! Replies with the elements of a large collection: read and sent page by page, as the client reads. A client that stops reading holds one page.
+//! Replies that contain the elements of a large collection. They are read and sent page by page as the client
+//! reads, so a client that stops reading holds only one page in memory.
 
 use super::pipeline::Pipeline;
 use super::wire::Wire;
@@ -9,8 +10,10 @@ use std::io;
 use std::time::Duration;
 
 impl Pipeline {
-    /// Takes the refusal of a reply that is too long to come from another node in one piece, and all replies behind it: `answer_by_pages` is to
-    /// answer that request, and the others are executed again. Not where one of them writes.
+    /// Finds a request that failed because its reply is too large to come from another node in one piece.
+    /// Removes that error and all later replies, and returns the error. The caller then serves the request
+    /// with `answer_by_pages` and executes the later ones again. Does nothing if one of the later requests is
+    /// a write.
     pub(super) fn take_refused(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
         if self.session.node.is_halfway() || self.output.is_muted() {
             return None;
@@ -27,7 +30,8 @@ impl Pipeline {
         self.replies.drain(at..).next()
     }
 
-    /// Does what a request needs before it can go on. Whether it has its reply now.
+    /// Performs the disk reads that a request is blocked on, or serves it page by page. Returns whether the
+    /// request now has its reply.
     pub(super) async fn unblock(
         &mut self,
         request: &Request<'_>,
@@ -46,7 +50,8 @@ impl Pipeline {
         Ok(false)
     }
 
-    /// Answers a request if its reply can be made page by page. Otherwise it was not executed.
+    /// Executes a request and sends its reply page by page, if that is possible. Returns `false`, without
+    /// executing the request, if it is not.
     pub(super) async fn answer_by_pages(
         &mut self,
         request: &Request<'_>,
@@ -80,7 +85,8 @@ impl Pipeline {
         Ok(true)
     }
 
-    /// Sends a reply whose earlier ones are sent. Answers how long it took to read, without the time in which the client read.
+    /// Sends a paged reply. All earlier replies must have been sent. Returns the time spent reading the
+    /// pages, excluding the time spent waiting for the client.
     async fn send_pages(&mut self, mut read: LongRead, wire: &mut Wire) -> io::Result<Duration> {
         let (mut count, mut took) = (Some(read.left()), Duration::ZERO);
         loop {
@@ -92,7 +98,8 @@ impl Pipeline {
                     self.answer(error.reply(), wire).await?;
                     return Ok(took);
                 }
-                // In the middle the connection must close: the client would take any further reply for a part of this one.
+                // An error in the middle of the reply must close the connection: the client would mistake any
+                // further reply for a part of this one.
                 Err(error) => return Err(io::Error::other(error)),
             };
             took += begun.elapsed();

@@ -1,4 +1,4 @@
-//! Records what was executed: how often, how long it took, and what others have to hear of it.
+//! Records statistics and latencies of executed commands, and queues the invalidations that they cause.
 
 use super::pipeline::Pipeline;
 use crate::session::{self, Queue};
@@ -29,7 +29,7 @@ impl Pipeline {
         self.output.note_slow(slow);
     }
 
-    /// Records the executed requests, as many as there are replies, and what they have waited for.
+    /// Records the executed requests, one for each reply, with their wait times.
     pub(super) fn count(&mut self, requests: &[Request<'_>], begun: Instant, waited: Waited, is_named: bool) {
         self.session.filter(requests, &mut self.replies);
         let took = begun.elapsed();

@@ -1,4 +1,4 @@
-//! Replies that wait until the writes behind them are durable, and then for the client.
+//! Serialized replies, buffered until the writes that they depend on are durable and the client reads them.
 
 use super::wire::{MemoryUse, Wire};
 use super::writer::{self, Protocol};
@@ -25,15 +25,15 @@ pub(crate) struct Output {
     buffer: Vec<u8>,
     /// Resolves when all of `resting` may be sent.
     commit: Option<Commit>,
-    /// When the last of the commands was executed that it belongs to.
+    /// The time at which the last command covered by `commit` was executed.
     executed_at: Option<Instant>,
-    /// The first slow command that belongs to it, by its id in the slow log.
+    /// The slow log id of the first slow command covered by `commit`.
     slow: Option<i64>,
     resting: Vec<Resting>,
     /// Publications that are sent together with the replies, each with its position in the output.
     publishing: Vec<(usize, Publication)>,
     publishing_bytes: usize,
-    /// Of how many of them the clients know that wait for elements.
+    /// The number of entries in `publishing` that have already been used to wake blocked clients.
     known: usize,
     /// The client whose commands caused the publications.
     client: u64,
@@ -68,17 +68,18 @@ impl Output {
         }
     }
 
-    /// What the connections of its thread share.
+    /// Returns the state shared by the connections of this connection's thread.
     pub(crate) fn local(&self) -> &Local {
         &self.local
     }
 
-    /// The commands that are added next were executed at this time.
+    /// Records the execution time of the commands whose replies are added next.
     pub(crate) fn executed(&mut self, at: Instant) {
         self.executed_at = Some(at);
     }
 
-    /// The commands that are added next have this id in the slow log, and those that follow it.
+    /// Records the first slow log id of the commands whose replies are added next. Later slow commands have
+    /// higher ids.
     pub(crate) fn note_slow(&mut self, first: Option<i64>) {
         self.slow = self.slow.or(first);
     }
@@ -128,7 +129,8 @@ impl Output {
         }
     }
 
-    /// Adds some items of a long reply, which all come as replies of the same kind. `count`: set with the first of them, to the number of all.
+    /// Adds one page of a long reply. All pages must be replies of the same kind. `count` is the total number
+    /// of items, and is given only with the first page.
     pub(crate) fn push_page(&mut self, page: Reply, count: Option<usize>, protocol: Protocol) {
         self.reserve();
         if let Some(count) = count {
@@ -162,8 +164,9 @@ impl Output {
         self.len() - start
     }
 
-    /// Adds the replies that `write` appends. It answers their number, and what they depend on. Not while replies are suppressed. Returns their length
-    /// in bytes.
+    /// Adds the replies that `write` appends to the buffer, and returns their length in bytes. `write`
+    /// returns the number of replies and the commit that they depend on. Must not be called while replies are
+    /// suppressed.
     pub(crate) fn append_written(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> (usize, Option<Commit>),
@@ -178,7 +181,7 @@ impl Output {
         self.len() - start
     }
 
-    /// The last replies, which begin at `start`, depend on `commit`, if there is one.
+    /// Marks the most recent replies, which begin at `start`, as depending on `commit`, if there is one.
     fn rest(&mut self, start: usize, replies: usize, commit: Option<Commit>) {
         if let Some(commit) = commit {
             self.resting.push(Resting { start, end: self.len(), replies });
@@ -242,7 +245,7 @@ impl Output {
         }
     }
 
-    /// Begins a reply of the kind of `page`, but with so many items.
+    /// Writes the header of a reply of the same kind as `page`, but with `count` items.
     fn write_length(&mut self, page: &Reply, count: usize, protocol: Protocol) {
         let buffer = &mut self.buffer;
         match page {
@@ -253,7 +256,7 @@ impl Output {
         }
     }
 
-    /// Serializes what is in an array, a set, a map or a list of pairs.
+    /// Serializes the items of an array, a set, a map or a list of pairs.
     fn write_items(&mut self, all: Reply, protocol: Protocol) {
         match all {
             Reply::Array(items) | Reply::Set(items) => {
@@ -276,7 +279,7 @@ impl Output {
         }
     }
 
-    /// As [`Output::write`]. Most items are short strings, which need none of its cases.
+    /// Like [`Output::write`], with a fast path for short strings, which most items are.
     #[inline]
     fn write_item(&mut self, item: Reply, protocol: Protocol) {
         match &item {
@@ -301,7 +304,8 @@ impl Output {
         }
     }
 
-    /// Serves the clients that wait for what was written. They may take it while it becomes durable: their own replies wait for that, too.
+    /// Serves the clients that are blocked on the written keys. They may pop elements before the write is
+    /// durable, because their own replies wait for durability too.
     pub(crate) fn wake_waiting(&mut self, shared: &Shared) {
         let new = self.publishing.get(self.known..).unwrap_or_default();
         new.iter().for_each(|(_, message)| shared.wake_waiting(message));
@@ -445,7 +449,8 @@ mod tests {
         std::future::poll_fn(|context| Poll::Ready(Pin::new(&mut *future).poll(context))).await
     }
 
-    // They were woken only when the write was durable, and then waited for that of their own.
+    // Regression: blocked clients were woken only once the write was durable, and then waited again for their
+    // own write.
     #[tokio::test]
     async fn clients_that_wait_for_elements_are_woken_before_these_are_durable() {
         let folder = tempfile::tempdir().unwrap();

@@ -15,8 +15,7 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Limit for the arguments of a command.
 pub(crate) const WORDS_MAX: i64 = 1024 * 1024;
 
-/// Limits before authentication, as in Redis, so that unauthenticated clients can't fill the
-/// memory.
+/// Limits before authentication, as in Redis, so that unauthenticated clients cannot exhaust memory.
 const UNAUTHENTICATED_WORDS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
 
@@ -284,13 +283,14 @@ fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>
     Ok(Some((number, at + 1 + length + 2)))
 }
 
-/// A count of up to four digits whose line has arrived, and their number. Nearly all are: to search for the end of the line would take longer.
+/// Fast path for a count of up to four digits on a complete line. Returns the count and its number of digits.
+/// Nearly all counts qualify, and searching for the end of the line would be slower.
 fn short_count(rest: &[u8]) -> Option<(i64, usize)> {
     let mut number = 0;
     for (length, byte) in rest.first_chunk::<6>()?.iter().enumerate() {
         match byte {
             b'\r' if (1..=4).contains(&length) => return Some((number, length)),
-            // Zeros in front are an error.
+            // Leading zeros are an error.
             b'0'..=b'9' if length == 0 || number > 0 => number = number * 10 + i64::from(byte - b'0'),
             _ => return None,
         }

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// part of them.
 const SEND_BYTES: usize = 1 << 20;
 
-/// Delay of the answer to a wrong password.
+/// The delay before the reply to a wrong password.
 const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Commands passed to the node at once: the maximum, and the initial number.
@@ -44,14 +44,15 @@ pub(crate) struct Pipeline {
     chunk: usize,
     /// Bytes reserved for the replies that are being read.
     pub(super) coming_bytes: usize,
-    /// For how long the next request was read from the disk.
+    /// The time spent on disk reads for the next request.
     pub(super) read_for: Duration,
     /// The last command of the input, if it has to wait for elements.
     pub(super) waiting: Option<Box<Waiting>>,
 }
 
 impl Drop for Pipeline {
-    /// Clients must hear of a write although its own client is gone before the reply.
+    /// Invalidates all keys, because other clients must learn of a write even if its client disconnects
+    /// before the reply.
     fn drop(&mut self) {
         if self.output.is_publishing() {
             self.session.shared.publish(Publication::any_written(), None);
@@ -105,7 +106,7 @@ impl Pipeline {
         self.close();
     }
 
-    /// Sends all replies once the writes behind them are durable.
+    /// Sends all replies once the writes that they depend on are durable.
     pub(crate) async fn flush(&mut self, wire: &mut Wire) -> io::Result<()> {
         wire.set_used(MemoryUse::Queue, self.session.queued_bytes() + self.session.node.held_bytes());
         self.output.flush(wire, &self.session.shared, self.session.protocol).await
@@ -221,8 +222,9 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Has requests executed wherever their keys are. Answers how many have their replies, and the length of these in bytes. `is_split`: whether the
-    /// pipeline's writes are executed one by one, as far as is known.
+    /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
+    /// and the length of the replies in bytes. `is_split` tracks whether the pipeline's writes are known to
+    /// be executed separately.
     async fn serve(
         &mut self,
         requests: &[Request<'_>],
@@ -251,7 +253,8 @@ impl Pipeline {
         Ok((served + 1, bytes))
     }
 
-    /// What was executed by a node that died before it answered told no subscriber what it has written.
+    /// Invalidates all keys if a reply was lost: a node that died before replying did not notify subscribers
+    /// of its writes.
     pub(super) fn note_lost_answer(&mut self) {
         if self.session.node.lost_answer() && self.shared().node.pubsub().is_followed() {
             self.output.publish(Publication::any_written());
@@ -333,7 +336,7 @@ impl Pipeline {
             Admitted::Request(_) => return Ok(()),
         };
         if reply.error().is_some_and(|error| error.code() == "WRONGPASS") {
-            // Guessing passwords takes long; a lockout would let attackers lock out others.
+            // Slow down password guessing. A lockout would let attackers lock out other users.
             tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
         }
         let tally = &self.session.shared.tally;

@@ -15,8 +15,8 @@ pub(crate) fn is_repeated(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(error) if REPEATED.contains(&error.code()))
 }
 
-/// If a pipeline contains executed writes, replaces the codes of errors that would make a client
-/// repeat it. `is_split`: others of the pipeline, which write as well, are executed by themselves.
+/// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.
+/// `is_split` means that other writes of the pipeline are executed separately.
 pub(super) fn hold_back(requests: &[Request<'_>], replies: &mut [Reply], is_split: bool) {
     if replies.len() < 2 && !is_split || !replies.iter().any(is_repeated) {
         return;

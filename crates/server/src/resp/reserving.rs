@@ -16,7 +16,7 @@ const COUNTED_BYTES_MIN: usize = 64 << 10;
 /// For replies from this expected length on, memory is reserved before they are read.
 const EXPECTED_BYTES_MIN: usize = 256 << 10;
 
-/// What counts of so much output.
+/// Returns how many of `bytes` of output count against the memory limit.
 fn counted(bytes: usize) -> usize {
     if bytes < COUNTED_BYTES_MIN { 0 } else { bytes }
 }
@@ -43,7 +43,8 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Counts the output in place of what was reserved for replies. No more come until the client asks again, which may be never.
+    /// Replaces the reservation for expected replies with the actual size of the output. No more replies will
+    /// come until the client sends another command, which may never happen.
     pub(super) fn expect_nothing(&mut self, wire: &mut Wire) {
         if std::mem::take(&mut self.coming_bytes) > 0 {
             wire.reserve_reply(counted(self.output.len()));

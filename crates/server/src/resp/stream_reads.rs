@@ -1,4 +1,4 @@
-//! What `XREAD` and `XREADGROUP` need before they wait.
+//! The steps that `XREAD` and `XREADGROUP` take before they block.
 
 use super::pipeline::Pipeline;
 use super::wire::Wire;
@@ -18,9 +18,9 @@ fn id_of(reply: &Reply) -> Option<&Bytes> {
 }
 
 impl Pipeline {
-    /// The words of a command with the id of the last entry in place of each `$`. The command is
-    /// executed several times, and must not miss what is added in between. `Err`: the client is to
-    /// get this error.
+    /// Returns the arguments of a command with each `$` replaced by the id of the stream's last entry. The
+    /// command is executed several times and must not miss entries added in between. The inner `Err` is the
+    /// error reply for the client.
     pub(super) async fn resolve_last_ids(
         &mut self,
         request: Request<'_>,
@@ -43,8 +43,8 @@ impl Pipeline {
         Ok(Ok(words))
     }
 
-    /// Notes that the consumer of an `XREADGROUP` reads its streams, since waiting itself leaves no
-    /// trace. Returns the error if a stream or its group is missing.
+    /// Records that the consumer of an `XREADGROUP` is reading its streams, because blocking by itself leaves
+    /// no trace. Returns an error reply if a stream or its group is missing.
     pub(super) async fn note_consumer(
         &mut self,
         request: Request<'_>,

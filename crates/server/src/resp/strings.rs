@@ -1,4 +1,4 @@
-//! Reads of strings whose answers go straight into the output: no reply is made of them first.
+//! A fast path for string reads that serializes values directly into the output, without building a `Reply`.
 
 use super::pipeline::Pipeline;
 use super::writer::string_form;
@@ -6,7 +6,8 @@ use crate::{counters, time};
 use kvorum_node::{Request, Waited};
 
 impl Pipeline {
-    /// Answers as many of the first requests as read a string each and need nothing else. Returns their number, and the length of their replies.
+    /// Serves the leading requests that read one string each and need nothing else. Returns their number and
+    /// the length of their replies in bytes.
     pub(super) fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
         let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return (0, 0) };
         let Pipeline { session, output, .. } = self;

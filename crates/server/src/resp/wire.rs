@@ -1,7 +1,7 @@
 //! The socket of a connection, with queues for unsent replies and for input received ahead.
 //!
-//! While replies wait for the client, the server goes on receiving: many clients write a whole
-//! pipeline before they read the first reply, so both sides would wait for each other for ever.
+//! The server keeps receiving while replies wait for the client. Many clients write a whole pipeline before
+//! they read the first reply, so both sides would otherwise deadlock.
 
 use crate::counters;
 use crate::http::WriteTimeout;
@@ -25,15 +25,14 @@ pub(super) const UNSENT_BYTES: usize = 1 << 20;
 /// Once this many bytes of a piece are sent, the rest is copied and the piece freed.
 const COPIED_BYTES_MIN: usize = 64 << 10;
 
-/// A client that reads none of its replies for this long is disconnected, so that they don't stay
-/// in memory.
+/// A client that reads none of its replies for this long is disconnected, so that they do not stay in memory.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// The same once the connection has reached its memory limit: then the server can't receive, for
-/// which the client may be waiting.
+/// The stall timeout once the connection has reached its memory limit. The server then cannot receive, and
+/// the client may be waiting for it to do so.
 const FULL_FOR: Duration = Duration::from_secs(5);
 
-/// Interval of the check whether a client is still connected that has sent much ahead.
+/// The interval of the check whether a client that has sent a lot of input ahead is still connected.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
 
 /// The socket of a connection, with its queues and memory reservation.
@@ -52,12 +51,12 @@ pub(crate) struct Wire {
     ended: bool,
 }
 
-/// What a connection uses memory for, besides the queues of [`Wire`].
+/// The purposes for which a connection uses memory, besides the queues of [`Wire`].
 #[derive(Clone, Copy)]
 pub(crate) enum MemoryUse {
     /// An incomplete long command.
     Input,
-    /// The positions of its arguments.
+    /// The positions of the arguments of an incomplete command.
     Words,
     /// Commands that wait for `EXEC`, and replies that wait for earlier ones.
     Queue,
@@ -353,7 +352,8 @@ impl Wire {
         let ready = tokio::select! {
             biased;
             ready = timeout_at(until, self.stream.ready(interest)) => ready,
-            // The client may be sending, and not read before that is received.
+            // Resume receiving as soon as memory is released: the client may not read until its input has
+            // been received.
             () = self.memory().relief(self.reservation.account()), if is_pressed => return Ok(()),
         };
         let Ok(ready) = ready else { return self.judge(timeout) };

@@ -32,7 +32,7 @@ impl Wire {
         (wire(Stream::Plain(server), peer, bytes_max), client)
     }
 
-    /// The same with TLS.
+    /// A TLS connection with a memory limit of `bytes_max`, and its client.
     async fn secured_pair(bytes_max: u64) -> (Wire, client::TlsStream<TcpStream>) {
         let (tls, connector) = testing::pair();
         let (server, client, peer) = sockets().await;
@@ -91,7 +91,7 @@ async fn who_waits_for_room_sends_on() {
     }
 }
 
-/// Regression: server and client both sent and did not read, and waited for each other for ever.
+/// Regression: server and client both sent without reading, and deadlocked.
 #[tokio::test]
 async fn what_a_client_sends_before_it_reads_is_received_meanwhile() {
     for (mut wire, client) in Wire::pairs(1 << 30).await {
@@ -170,7 +170,7 @@ async fn commands_go_on_while_their_replies_are_shorter_than_they_were() {
     tokio::join!(writes, takes);
 }
 
-/// Decrypted input waited in the TLS layer while the socket had nothing more.
+/// Regression: decrypted input stayed in the TLS layer when no more data arrived on the socket.
 #[tokio::test]
 async fn what_is_decrypted_is_received_although_the_socket_is_silent() {
     let (mut wire, mut client) = Wire::secured_pair(1 << 30).await;
@@ -179,7 +179,7 @@ async fn what_is_decrypted_is_received_although_the_socket_is_silent() {
     let mut room = ReadBuf::new(&mut piece);
     std::future::poll_fn(|context| wire.poll_receive(context, &mut room)).await.unwrap();
     assert_eq!(room.filled(), b"ab");
-    // It fills the buffers of the sockets, so that the server has to wait for the client.
+    // Fill the socket buffers, so that the server has to wait for the client.
     wire.send(vec![b'x'; MUCH]).unwrap();
     wire.until_more().await.unwrap();
     assert_eq!(wire.ahead.first(), b"cdef");

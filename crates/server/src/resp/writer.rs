@@ -23,7 +23,7 @@ impl Protocol {
     }
 }
 
-/// How the protocol writes a string that a read finds.
+/// Returns the protocol's framing for the result of a string read.
 pub(crate) fn string_form(protocol: Protocol) -> StringForm {
     let none: &[u8] = if protocol == Protocol::Three { b"_\r\n" } else { b"$-1\r\n" };
     StringForm { begin: |out, bytes| length(out, b'$', bytes), end: b"\r\n", none }
@@ -128,7 +128,7 @@ pub(crate) fn set_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) {
     length(out, if protocol == Protocol::Three { b'~' } else { b'*' }, count);
 }
 
-/// Appends the header of what the strings stand for.
+/// Appends the header of the array, set or map that `strings` represents.
 pub(crate) fn strings_length(out: &mut Vec<u8>, strings: &Strings, protocol: Protocol) {
     match strings.container() {
         Container::Array => length(out, b'*', strings.items()),

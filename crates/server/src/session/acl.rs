@@ -1,4 +1,4 @@
-//! `ACL …`: the users.
+//! The `ACL` commands, which manage users.
 
 use super::Session;
 use crate::acl::{self, Namespace, User, UserTable, has_short_password, is_name, merged};
@@ -67,7 +67,7 @@ impl Session {
             SessionCommand::AclDelUser => self.delete_users(args.from(2)).await,
             _ => self.load_or_save(command).await,
         };
-        // The next command of the same input obeys the change.
+        // Reload the permissions, so that the change applies to the next command of the same input.
         self.settings();
         changed
     }
@@ -175,7 +175,7 @@ fn new_password(args: Args<'_>) -> Result<Reply, ErrorReply> {
         .map_err(|error| ErrorReply::new(format!("ERR no random bytes from the system: {error}")))?;
     let mut password = String::with_capacity(digits + 1);
     for byte in random {
-        // Writing to a String can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(password, "{byte:02x}");
     }
     password.truncate(digits);

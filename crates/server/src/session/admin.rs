@@ -139,7 +139,8 @@ impl Session {
         killed
     }
 
-    /// Records slow commands for `LATENCY` and `SLOWLOG`; answers the id that the first got there.
+    /// Records slow commands for `LATENCY` and `SLOWLOG`. Returns the slow log id of the first recorded
+    /// command.
     pub(crate) fn note_latency(
         &self,
         requests: &[Request<'_>],
@@ -179,7 +180,8 @@ struct Filter {
     user: Option<Bytes>,
     address: Option<Option<SocketAddr>>,
     local_address: Option<Option<SocketAddr>>,
-    /// Whether subscribers or other clients match; clients of further types don't exist.
+    /// The `TYPE` filter: whether it matches subscribers or normal clients. The inner `None` stands for the
+    /// other types, which match no client.
     subscribers: Option<Option<bool>>,
     skips_own: bool,
 }

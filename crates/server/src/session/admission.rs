@@ -1,4 +1,5 @@
-//! The checks before the execution of a command: does it exist, is it permitted, who executes it.
+//! The checks before a command is executed: whether it exists, whether it is permitted, and which component
+//! executes it.
 
 use super::pubsub::{check_listening, is_subscribing};
 use super::{Session, is_waiting};
@@ -22,9 +23,10 @@ pub(crate) enum Admitted<'a> {
     Exec,
     /// `WATCH`.
     Watch(Args<'a>),
-    /// Not at all: it gets this error.
+    /// Not executed. The client gets this error.
     Refused(ErrorReply),
-    /// Not at all: a browser sent an HTTP request to this port because of a foreign page.
+    /// Not executed. The input is an HTTP request, which a malicious page may have made a browser send to
+    /// this port.
     Hostile,
 }
 
@@ -91,7 +93,7 @@ impl Session {
             }
             _ => {}
         }
-        // The commands behind a queued `SELECT` are checked for the namespace that it chooses.
+        // Commands after a queued `SELECT` are checked against the namespace that it selects.
         let selected = match spec.run {
             Run::Session(SessionCommand::Select) => self.find_namespace(args.at(1)).ok(),
             _ => None,
@@ -116,7 +118,7 @@ impl Session {
         Admitted::Refused(error)
     }
 
-    /// Until when a command is delayed because clients are paused.
+    /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
     pub(crate) fn is_held_until(&self, spec: &CommandSpec) -> Option<Instant> {
         let writes = match (&self.queue, spec.run) {
             (Some(queue), Run::Session(SessionCommand::Exec)) => queue.writes(),

@@ -42,7 +42,7 @@ pub(super) async fn copy_key(session: &Session, args: Args<'_>) -> Result<Reply,
     Transfer::new(session).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
 }
 
-/// What distinguishes `MOVE`, `COPY` and `COPY … REPLACE`.
+/// The options that distinguish `MOVE`, `COPY` and `COPY … REPLACE`.
 #[derive(Clone, Copy)]
 struct TransferMode {
     /// Whether the source is deleted.
@@ -84,7 +84,7 @@ impl Transfer<'_> {
             ];
             let Some(replies) = self.transaction(&commands, &watched).await? else { continue };
             if let Some(Reply::Error(error)) = replies.first() {
-                // A stream, for instance.
+                // `DUMP` fails for some values, such as streams.
                 return Err(error.clone());
             }
             let [Reply::Bulk(payload), Reply::Integer(expires_at), Reply::Integer(taken)] = &replies[..]

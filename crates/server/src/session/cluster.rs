@@ -18,7 +18,7 @@ impl Session {
         if slots.any(|other| other != of) {
             return Err(ErrorReply::new("CROSSSLOT Keys in request don't hash to the same slot"));
         }
-        // After `READONLY` this node answers reads for all slots.
+        // After `READONLY` this node serves reads for all slots.
         if self.node.consistency.read == Some(ReadMode::Follower) && !spec.is_write() {
             return Ok(());
         }

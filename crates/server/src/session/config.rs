@@ -20,8 +20,9 @@ impl Session {
         Reply::Map(configuration::TABLE.iter().filter(matches).filter(is_shown).map(pair).collect())
     }
 
-    /// `CONFIG SET` with settings among the names that take a while: files are read, `notify-keyspace-events` belongs to the namespace, and
-    /// `requirepass` to the user `default`, if [that user is stored](Session::is_password_stored). They are changed after the others.
+    /// Executes a `CONFIG SET` that includes settings whose change may block: TLS files must be read,
+    /// `notify-keyspace-events` belongs to the namespace, and `requirepass` belongs to the user `default` if
+    /// [that user is stored](Session::is_password_stored). These settings are changed after the others.
     pub(super) async fn set_slowly(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (pairs, rest) = args.from(2).as_chunks::<2>();
         if !rest.is_empty() {
@@ -110,8 +111,8 @@ impl Session {
             if changes.iter().any(|(other, _): &(&Entry, _)| other.name == entry.name) {
                 return Err(failed(entry.name, "duplicate parameter"));
             }
-            // Tools write back what they have read, so the present value is accepted for a setting
-            // that can't be changed.
+            // Tools write back what they have read, so the current value is accepted for an immutable
+            // setting.
             if entry.set.is_some() || (entry.get)(&self.shared).as_bytes() != *value {
                 changes.push((entry, *value));
             }
@@ -155,7 +156,8 @@ fn is_password(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(PASSWORD.as_bytes())
 }
 
-/// Whether a command changes a setting that all nodes may share, or names files: it may have to wait for them.
+/// Returns whether a command may block because it changes a setting that all nodes may share or that names
+/// files.
 pub(crate) fn sets_slowly(command: SessionCommand, args: Args<'_>) -> bool {
     let is_slow = |name: &&[u8]| is_events(name) || is_password(name) || files::is_file(name);
     command == SessionCommand::ConfigSet && args.from(2).iter().step_by(2).any(is_slow)

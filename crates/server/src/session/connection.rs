@@ -51,8 +51,7 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `HELLO [version [AUTH user password] [SETNAME name]]`: takes effect as a whole or not at
-    /// all.
+    /// `HELLO [version [AUTH user password] [SETNAME name]]`. Takes effect atomically.
     pub(super) fn hello(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let mut protocol = self.protocol;
         if let Some(version) = args.get(1) {
@@ -166,7 +165,7 @@ impl Session {
     }
 }
 
-/// `TIME`: seconds, and microseconds of the current one.
+/// `TIME`: the Unix time as seconds and microseconds.
 pub(super) fn time() -> Reply {
     let now = crate::time::since_epoch();
     Reply::Array(vec![Reply::bulk(now.as_secs().to_string()), Reply::bulk(now.subsec_micros().to_string())])

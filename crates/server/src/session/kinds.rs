@@ -1,4 +1,4 @@
-//! Kinds of commands that need a special execution.
+//! Predicates for commands that need special handling.
 
 use super::pubsub::is_subscribing;
 use kvorum_model::SessionCommand;

@@ -47,8 +47,8 @@ fn text(word: &[u8]) -> Result<&str, Error> {
 }
 
 impl Session {
-    /// `CONSISTENCY [READ mode] [ACK n] [FROM n] [DURABILITY class]`: takes effect as a whole or
-    /// not at all. Returns the effective settings for the namespace.
+    /// `CONSISTENCY [READ mode] [ACK n] [FROM n] [DURABILITY class]`. Applies all options or none, and
+    /// returns the effective settings for the namespace.
     pub(super) fn consistency(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let mut asked = self.node.consistency;
         let (pairs, rest) = args.from(1).as_chunks::<2>();

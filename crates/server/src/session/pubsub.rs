@@ -67,7 +67,7 @@ pub(crate) fn is_subscribe(command: SessionCommand) -> bool {
 }
 
 impl Subscriptions {
-    /// No subscriptions yet. `id`: that of the connection.
+    /// Creates an empty set of subscriptions for the connection with this `id`.
     pub(super) fn new(node: Node, id: u64, counts: Counts, mailbox: Arc<Mailbox>) -> Subscriptions {
         Subscriptions { node, id, counts, mailbox, names: Default::default(), name_bytes: 0 }
     }
@@ -112,7 +112,7 @@ impl Subscriptions {
         match topic {
             Topic::Channel => channels,
             Topic::Pattern => patterns,
-            // Clients don't subscribe to written keys; nodes do.
+            // Only nodes subscribe to written keys; clients do not.
             Topic::ShardChannel | Topic::Written | Topic::Awaited => shard_channels,
         }
     }

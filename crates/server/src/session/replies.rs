@@ -11,7 +11,7 @@ pub(crate) enum Replies {
 }
 
 impl Replies {
-    /// Takes note of the next command; returns whether it gets no reply.
+    /// Advances to the next command and returns whether its reply is suppressed.
     pub(crate) fn begin(&mut self) -> bool {
         let is_quiet = *self != Replies::On;
         if *self == Replies::Skip {

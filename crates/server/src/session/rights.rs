@@ -1,4 +1,4 @@
-//! The rights of a connection's user.
+//! Authentication and permission checks for a connection.
 
 use super::Session;
 use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights};
@@ -9,30 +9,31 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run};
 use kvorum_node::{NamespaceId, Request};
 use std::sync::Arc;
 
-/// Who a connection belongs to, and what that user may do.
+/// The user of a connection and that user's permissions.
 pub(crate) struct Login {
     /// Whether the client has given a password, or needed none when the connection was opened.
     is_known: bool,
-    /// Whether clients need no password now.
+    /// Whether clients currently need no password.
     is_open: bool,
     /// Whether the connection was opened before the node knew the users of its cluster.
     is_early: bool,
     pub(super) rights: Arc<Rights>,
-    /// Whether the client may run the commands that its user has a right to.
+    /// Whether the client may run the commands that its user is permitted to run.
     is_admitted: bool,
-    /// Whether every command is allowed: the only question that most users need.
+    /// Whether every command is allowed. For most users no other check is needed.
     pub(super) is_free: bool,
 }
 
 impl Login {
-    /// That of a new connection.
+    /// Creates the login state of a new connection.
     pub(super) fn new(rights: Arc<Rights>) -> Login {
         Login { is_known: false, is_open: false, is_early: false, rights, is_admitted: false, is_free: false }
     }
 }
 
 impl Session {
-    /// Begins as the user of the client's certificate, else as `default`, which is logged in if it needs no password now.
+    /// Logs a new connection in as the user of the client's certificate. Otherwise the connection starts as
+    /// `default`, and is authenticated if that user currently needs no password.
     pub(super) fn begin_login(&mut self) {
         self.renew_rights();
         self.login.is_known |= self.login.is_open;
@@ -48,12 +49,12 @@ impl Session {
         });
     }
 
-    /// Takes over the present rights of the user.
+    /// Reloads the user's current permissions.
     pub(super) fn renew_rights(&mut self) {
         let table = self.shared.acl.table();
         let login = &mut self.login;
         let certificate = self.client.certificate();
-        // A client that shows a certificate is the user whom it names, or has to log in.
+        // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
         if login.is_early && self.shared.node.knows_users() {
             (login.is_early, login.is_known) = (false, false);
@@ -90,7 +91,7 @@ impl Session {
         self.login.is_free
     }
 
-    /// The connection belongs to this user from now on.
+    /// Authenticates the connection as the user with these permissions.
     pub(crate) fn take_rights(&mut self, rights: Arc<Rights>) {
         self.client.set_user(rights.user().clone());
         self.login.rights = rights;
@@ -98,7 +99,7 @@ impl Session {
         self.renew_rights();
     }
 
-    /// `AUTH`, and the option of `HELLO`.
+    /// Checks the credentials of `AUTH` or of the `AUTH` option of `HELLO`.
     pub(super) fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), ErrorReply> {
         self.settings();
         let table = self.shared.acl.table();
@@ -108,7 +109,7 @@ impl Session {
             return Ok(());
         }
         self.shared.logins.fail(self.client.address().ip(), crate::time::now());
-        // Passwords are typed by mistake where the name belongs, so unknown names are not kept.
+        // Passwords are sometimes typed in place of the user name, so unknown names are not recorded.
         let name = table.rights(user).map(|rights| rights.user().clone()).unwrap_or_default();
         self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone());
         let event = audit::Event::new("login_failed");
@@ -117,7 +118,8 @@ impl Session {
         Err(ErrorReply::new("WRONGPASS invalid username-password pair or user is disabled."))
     }
 
-    /// Whether the user may run a command, if that is known without a closer look. All short ways ask this, [`Session::permit`] answers the rest.
+    /// Returns `true` if a quick check shows that the user may run a command. All fast paths call this;
+    /// [`Session::permit`] decides the remaining cases.
     pub(crate) fn surely_may(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.login.is_free {
             return true;
@@ -150,7 +152,7 @@ impl Session {
         })
     }
 
-    /// Refuses a command that has waited, if the user may not run it any more.
+    /// Checks a command again after it has been blocked, in case the user may no longer run it.
     pub(crate) fn permit_again(
         &mut self,
         spec: &'static CommandSpec,
@@ -160,7 +162,8 @@ impl Session {
         if self.surely_may(spec, args) { Ok(()) } else { self.permit(spec, args) }
     }
 
-    /// Whether the user may run a command in a namespace. A refusal is logged; the error is its text.
+    /// Checks whether the user may run a command in a namespace. A denial is logged, and its message is
+    /// returned as the error.
     pub(super) fn check_rights(
         &self,
         spec: &'static CommandSpec,

@@ -35,7 +35,7 @@ pub(super) async fn save(node: Node) -> Reply {
     }
 }
 
-/// Converts the node's answer to a reply.
+/// Converts the node's result to an error reply if the save did not start.
 fn begun(save: Result<bool>) -> Result<(), ErrorReply> {
     match save {
         Ok(true) => Ok(()),

@@ -68,7 +68,7 @@ impl Session {
         if self.shared.refresh(&mut self.generation, &mut self.settings) {
             self.renew_rights();
         }
-        // Its numbered database may have been made anew since the last commands.
+        // The selected numbered database may have been recreated since the last commands.
         self.namespace = self.shared.node.current(self.namespace);
         &self.settings
     }
@@ -77,8 +77,8 @@ impl Session {
         self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
     }
 
-    /// Whether the connection may only subscribe and unsubscribe: in RESP2 a subscriber can't tell
-    /// replies from messages.
+    /// Returns whether the connection may only subscribe and unsubscribe, because in RESP2 a subscriber
+    /// cannot distinguish replies from messages.
     pub(super) fn only_listens(&self) -> bool {
         self.protocol == Protocol::Two && self.has_subscriptions()
     }

@@ -60,8 +60,8 @@ impl Session {
         Ok(queue)
     }
 
-    /// Checks the rights to the commands of a transaction, which may have changed since these were queued. Only those that are not allowed any
-    /// more fail.
+    /// Checks the permissions for the commands of a transaction again, because they may have changed since
+    /// the commands were queued. Only the commands that are no longer allowed fail.
     fn check_queue(&self, queue: &mut Queue) {
         let mut namespace = self.namespace;
         for command in &mut queue.commands {
@@ -166,7 +166,7 @@ impl Session {
         Reply::Array(all)
     }
 
-    /// Records the commands of a transaction, which took so long together, as [`Session::note_latency`] does.
+    /// Like [`Session::note_latency`], for the commands of a transaction that took `took` in total.
     pub(crate) fn note_queue_latency(&self, queue: &Queue, took: Duration, waited: Waited) -> Option<i64> {
         let each = took / u32::try_from(queue.len()).unwrap_or(u32::MAX).max(1);
         if !self.settings.notes(each) {

@@ -4,7 +4,7 @@ use super::{Session, between, cluster, function, namespace, save};
 use kvorum_model::{Args, Reply, SessionCommand};
 
 impl Session {
-    /// Executes such a command.
+    /// Executes a command that waits for the disk or for other nodes.
     pub(crate) async fn wait_for(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         match command {
             SessionCommand::ConfigSet => self.set_slowly(args).await.unwrap_or_else(Reply::Error),
