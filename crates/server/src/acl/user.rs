@@ -316,7 +316,8 @@ mod tests {
         assert_eq!(merge("on (+get ~a"), Err(b"(+get".to_vec()));
     }
 
-    /// The pattern `a)` ended the selector when the user was read from the store, and `+set` was then a right to the keys of the whole user.
+    /// Regression: the pattern `a)` closed the selector when the user was loaded from the store, so that
+    /// `+set` applied to the keys of the root selector.
     #[test]
     fn no_rule_of_a_selector_ends_it() {
         let mut user = User::default();
@@ -371,7 +372,7 @@ mod tests {
         ) {
             let mut user = User::default();
             for rule in rules {
-                // A pattern behind `allkeys` is refused, and changes nothing.
+                // A pattern after `allkeys` is rejected and changes nothing.
                 let _ = user.apply(rule.as_bytes());
             }
             let _ = user.apply(format!("({})", selector.join(" ")).as_bytes());

@@ -1,5 +1,5 @@
-//! The last hour of a node: a point of each series every few seconds, kept in memory. The web console draws it, and the status takes its rates
-//! from the last point.
+//! In-memory time series of a node's last hour, sampled every few seconds. The web console plots them, and
+//! the status takes its rates from the most recent point.
 
 mod ring;
 mod series;
@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Keys are counted for the status as long as someone looks at it. One count may take a second, and all of them take no more than a part of the time in so
-/// many: an open console should cost next to nothing.
+/// Keys are counted periodically while the status is being requested. One count may take a second, so
+/// counting is limited to `1 / COUNT_PART` of the time: an open console should cost almost nothing.
 const COUNT_PART: u32 = 4000;
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 const COUNT_AT_LEAST_EVERY: Duration = Duration::from_secs(3600);
 
-/// Takes a point at every step until the server ends.
+/// Samples all series at every step until the server stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut steps = tokio::time::interval(shared.settings().history_step);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -27,7 +27,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         steps.tick().await;
         let shared = Arc::clone(&shared);
-        // It looks at files of the system.
+        // Sampling reads system files, so it may block.
         let noted = tokio::task::spawn_blocking(move || {
             note(&shared);
             count_keys(&shared, count_at)
@@ -36,7 +36,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Takes a point.
+/// Samples all series.
 fn note(shared: &Shared) {
     let moment = Moment::of(shared);
     let readings = SERIES.iter().map(|series| (series.read)(&moment)).collect();
@@ -44,7 +44,8 @@ fn note(shared: &Shared) {
     shared.history.add(readings, moment.namespaces(), step, now, shared.node.now_ms());
 }
 
-/// Counts the keys if it is time, and the status was asked for since. Answers when it is time again.
+/// Counts the keys if a count is due and the status has been requested since the last one. Returns when the
+/// next count is due.
 fn count_keys(shared: &Shared, count_at: Instant) -> Instant {
     let begun = crate::time::now();
     if begun < count_at || !shared.history.was_looked_at() {

@@ -1,4 +1,4 @@
-//! The points that are kept: as many as an hour has, the oldest go.
+//! A ring buffer that holds one hour of points.
 
 use crate::tally::{NamespaceCounts, percentile};
 use kvorum_node::Durations;
@@ -11,26 +11,26 @@ use tokio::time::Instant;
 /// An hour of points, one every five seconds.
 pub(crate) const POINTS_MAX: usize = 720;
 
-/// Series that are kept.
+/// The number of series.
 pub(crate) const SERIES_COUNT: usize = 40;
 
-/// A value of each series; not a number: a gap.
+/// One value for each series. NaN marks a gap.
 type Point = [f64; SERIES_COUNT];
 
-/// What is read for a series.
+/// A raw sample of a series.
 pub(super) enum Reading {
-    /// A number that rises: the series is how much per second.
+    /// A cumulative counter. The series is its rate per second.
     Total(f64),
     /// The value itself.
     Now(Option<f64>),
-    /// Durations: the series is what so many of a thousand did not exceed, in microseconds.
+    /// A histogram and a quantile in thousandths. The series is that quantile, in microseconds.
     Times(Box<Durations>, u64),
 }
 
 /// The memory that all points take.
 pub(crate) const HISTORY_BYTES_MAX: u64 = (POINTS_MAX * size_of::<Point>()) as u64;
 
-/// The last hour.
+/// The points of the last hour.
 #[derive(Default)]
 pub(crate) struct History {
     state: Mutex<State>,
@@ -41,13 +41,13 @@ pub(crate) struct History {
 struct State {
     before: Option<Before>,
     points: VecDeque<Point>,
-    /// Of the last point, Unix milliseconds.
+    /// The time of the last point, in Unix milliseconds.
     end_ms: u64,
     /// Reads and writes per second, by namespace.
     namespaces: BTreeMap<String, [f64; 2]>,
 }
 
-/// What the next point is compared with.
+/// The previous sample, from which the next point's rates are computed.
 struct Before {
     at: Instant,
     readings: Vec<Reading>,
@@ -64,20 +64,21 @@ pub(crate) struct Latest {
 /// The values of some series, from the oldest point that is wanted to the last.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Track {
-    /// Of the last point, Unix milliseconds.
+    /// The time of the last point, in Unix milliseconds.
     pub(crate) end_ms: u64,
     pub(crate) series: Vec<Vec<f64>>,
 }
 
 impl Latest {
-    /// The value of the series at this place, if there is one.
+    /// Returns the value of the series at index `at`, if there is one.
     pub(super) fn get(&self, at: usize) -> Option<f64> {
         self.point?.get(at).copied().filter(|value| value.is_finite())
     }
 }
 
 impl History {
-    /// Takes a point: a reading of each series, and what was done in the namespaces. Steps that were missed become gaps.
+    /// Adds a point from a reading of each series and the operation counts of the namespaces. Missed steps
+    /// become gaps.
     pub(super) fn add(
         &self,
         readings: Vec<Reading>,
@@ -116,12 +117,12 @@ impl History {
         Latest { point: state.points.back().copied(), namespaces: state.namespaces.clone() }
     }
 
-    /// Whether the last point was asked for since this was.
+    /// Returns whether the last point has been requested since the previous call.
     pub(super) fn was_looked_at(&self) -> bool {
         self.was_looked_at.swap(false, Relaxed)
     }
 
-    /// The last points of the series at these places.
+    /// Returns the last `points` values of the series with these indexes.
     pub(crate) fn track(&self, points: usize, series: &[usize]) -> Track {
         let state = self.state.lock();
         let skipped = state.points.len().saturating_sub(points);
@@ -143,12 +144,13 @@ impl State {
 }
 
 impl Reading {
-    /// The value of a point, which follows the reading `before` after so many seconds; not a number: there is none.
+    /// Computes the value of a point from this reading and the reading `before`, taken `seconds` earlier.
+    /// Returns NaN if there is no value.
     fn since(&self, before: &Reading, seconds: f64) -> f64 {
         match (self, before) {
             (Reading::Now(value), _) => value.unwrap_or(f64::NAN),
             (Reading::Total(now), Reading::Total(before)) => {
-                // After `CONFIG RESETSTAT` a counter begins anew.
+                // `CONFIG RESETSTAT` resets counters to zero.
                 (if now < before { *now } else { now - before }) / seconds
             }
             (Reading::Times(now, permille), Reading::Times(before, _)) => {
@@ -167,7 +169,7 @@ fn rise(now: u64, before: u64) -> f64 {
     (if now < before { now } else { now - before }) as f64
 }
 
-/// Three digits behind the point say enough, and are shorter.
+/// Rounds to three decimal places, which is precise enough and shortens the JSON.
 fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }

@@ -15,17 +15,17 @@ pub(crate) struct Series {
     pub(super) read: fn(&Moment<'_>) -> Reading,
 }
 
-/// What all series are read from.
+/// A snapshot from which all series are read.
 pub(crate) struct Moment<'s> {
     shared: &'s Shared,
     measures: Measures,
-    /// Of all commands together.
+    /// The latencies of all commands combined.
     commands: Durations,
     found: NamespaceCounts,
 }
 
 impl Moment<'_> {
-    /// Reads it. May wait for the file system.
+    /// Takes a snapshot. May block on the file system.
     pub(crate) fn of(shared: &Shared) -> Moment<'_> {
         let mut commands = Durations::default();
         for (_, times) in shared.tally.times() {
@@ -83,7 +83,7 @@ pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     series("compaction_written_bytes", |moment| total(moment.measures.store.compaction.written_bytes)),
     series("peer_bytes_in", |moment| moment.peers(|peer| peer.bytes_in)),
     series("peer_bytes_out", |moment| moment.peers(|peer| peer.bytes_out)),
-    // Cores in use, and the part of the time in which writes were held back: seconds per second.
+    // Cores in use, and the fraction of time in which writes were stalled, both in seconds per second.
     series("cpu", |_| {
         cores::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
     }),

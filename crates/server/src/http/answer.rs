@@ -26,7 +26,7 @@ impl Answer {
         }
     }
 
-    /// The same as JSON, `{"error": text}`, unless it is JSON already.
+    /// Converts a text response to JSON of the form `{"error": text}`. A JSON response is returned unchanged.
     pub(super) fn into_json(self) -> Answer {
         if self.content_type == JSON {
             return self;

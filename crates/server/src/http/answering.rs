@@ -1,13 +1,13 @@
-//! The answers to the servers of other nodes.
+//! Handles the queries that the servers of other nodes send to this one.
 
 use super::{clients, history, log, slow_log, status};
 use crate::shared::Shared;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Answers the servers of other nodes from now on.
+/// Registers the handler for queries from the servers of other nodes.
 pub(crate) fn answer_other_nodes(shared: &Arc<Shared>) {
-    // The node must not keep its server.
+    // A weak reference, so that the node does not keep its server alive.
     let server = Arc::downgrade(shared);
     shared.node.answer_servers(move |question| {
         let shared = server.upgrade().ok_or("its server has ended")?;

@@ -24,17 +24,18 @@ use std::sync::Arc;
 /// The header in which a browser says whether a request comes from another site.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// The header in which a browser says what it wants the answer for; `empty`: for a script.
+/// The header in which a browser states how the response will be used. `empty` means by a script.
 const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
-/// What the token of a request stands for; `None`: it is over. Requests with one carry it as an extension.
+/// The login that a request's token represents, or `None` if the token is no longer valid. Requests with a
+/// token carry it as an extension.
 #[derive(Debug, Clone)]
 pub(super) struct TokenLogin(pub(super) Option<tokens::Login>);
 
-/// What the connection of a request allows. Each request carries it as an extension.
+/// The authentication state of a connection. Each request carries it as an extension.
 #[derive(Clone, Default)]
 pub(super) struct Access {
-    /// Whether only health checks are answered, because the client has shown no certificate.
+    /// Whether only health checks are served, because the client did not present the required certificate.
     is_uncertified: bool,
     pub(super) visitor: Arc<Visitor>,
 }
@@ -57,7 +58,7 @@ pub(super) struct Admitted<B> {
     head: Parts,
     body: B,
     rights: Arc<Rights>,
-    /// Whether its connection has changed the user.
+    /// Whether this request is a new login on its connection.
     pub(super) is_login: bool,
 }
 
@@ -67,13 +68,14 @@ impl<B> Admitted<B> {
         self.rights.user()
     }
 
-    /// With the rights of the user.
+    /// Returns the head, the body and the user's permissions.
     pub(super) fn into_parts(self) -> (Parts, B, Arc<Rights>) {
         (self.head, self.body, self.rights)
     }
 }
 
-/// Checks a request; the error is the response. `generation`: that of settings and users, or an earlier one.
+/// Authenticates a request. The error is the response to send. `generation` is the generation of `settings`
+/// and `users`, or an earlier one.
 pub(super) fn admit<B>(
     settings: &ServerSettings,
     users: &UserTable,
@@ -187,7 +189,7 @@ impl Sender<'_> {
         Ok(login)
     }
 
-    /// The user that a token stands for.
+    /// Returns the login for the user of a token.
     fn named(&self, user: &[u8]) -> Option<Login> {
         let rights = self.users.rights(user)?;
         Some(Login { rights, is_open: self.users.is_open_for(self.settings, user), is_new: false })
@@ -207,7 +209,8 @@ impl Sender<'_> {
         self.is_no_foreign_origin()
     }
 
-    /// Asks for a password; by a dialog of the browser only where a person opens the address.
+    /// Returns a 401 response. It triggers the browser's password dialog only if a person opened the address,
+    /// not if a script sent the request.
     fn unauthorized(&self) -> Answer {
         let text = if self.token.is_some() {
             "this session is over: log in again"

@@ -11,7 +11,7 @@ use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Connections that are told of each node, at most and unless a request wants fewer.
+/// The maximum and the default number of connections reported for each node.
 const TOLD_MAX: u64 = 10_000;
 const TOLD: u64 = 1000;
 
@@ -31,7 +31,7 @@ pub(super) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body
     Ok(Answer::json(StatusCode::OK, &told).into_response())
 }
 
-/// Those of this node, the oldest first, and how many there are.
+/// Returns this node's connections, oldest first, and their total number.
 pub(super) fn own(shared: &Shared, limit: usize) -> Value {
     let (all, now) = (shared.clients.list(), crate::time::now());
     let row = |client: &std::sync::Arc<Client>| {
@@ -75,7 +75,7 @@ pub(super) async fn disconnect(shared: &Shared, id: &[u8], query: &Query) -> Res
     Ok(Answer::json(StatusCode::OK, &json!({ "disconnected": id })).into_response())
 }
 
-/// Disconnects a client of this node; answers whether there was one.
+/// Disconnects a client of this node. Returns whether the client existed.
 pub(super) fn disconnect_here(shared: &Shared, id: u64) -> bool {
     let client = shared.clients.find(id);
     if let Some(client) = &client {

@@ -43,7 +43,7 @@ pub(super) async fn drain(shared: &Shared, name: &[u8], method: &Method) -> Resu
     node(if method == Method::POST { nodes.drain(&name).await } else { nodes.end_drain(&name).await })
 }
 
-/// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if it may, otherwise 409 with the reasons.
+/// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if the node may be stopped, otherwise 409 with the reasons.
 pub(super) fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, Answer> {
     shared.node.nodes().may_stop(&name_of(shared, name)?).map_err(|error| Answer::of(&error))?;
     json(Ok(serde_json::json!({ "may_stop": true })))
@@ -67,7 +67,7 @@ pub(super) async fn recover(
     json(serde_json::to_value(recovery.map_err(|error| Answer::of(&error))?))
 }
 
-/// The name of a node, if there is a cluster.
+/// Decodes the name of a node. Fails on a standalone node.
 fn name_of(shared: &Shared, name: &[u8]) -> Result<String, Answer> {
     if !shared.node.is_clustered() {
         return Err(alone());

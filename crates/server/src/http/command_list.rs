@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The list, and its tag: it stays the same while the program runs.
+/// The command list and its ETag. Both are constant while the program runs.
 static LIST: LazyLock<(Value, String)> = LazyLock::new(|| {
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let commands = all.filter(|spec| spec.subcommands.is_empty() && !spec.summary.is_empty()).map(row);

@@ -55,7 +55,8 @@ pub(super) async fn commands(
     ran.map(|()| running.answer())
 }
 
-/// Refuses all commands if the user may not run one of them. Behind a change of the user each is checked when it is its turn.
+/// Rejects the whole request if the user may not run one of its commands. Commands after a change of user are
+/// checked individually when they are executed.
 fn permit(caller: &Caller<'_>, namespace: NamespaceId, commands: &[Vec<Vec<u8>>]) -> Result<(), Answer> {
     let all: Vec<Vec<&[u8]>> =
         commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
@@ -66,7 +67,7 @@ fn permit(caller: &Caller<'_>, namespace: NamespaceId, commands: &[Vec<Vec<u8>>]
     let mut namespace = namespace;
     for words in &all {
         let args = Args::new(words);
-        // The reply to a command that can't be executed says why.
+        // An invalid command gets its own error reply later.
         let Ok(spec) = resolve(args) else { continue };
         match spec.run {
             Run::Session(SessionCommand::Auth | SessionCommand::Hello | SessionCommand::Reset) => break,
@@ -228,7 +229,7 @@ impl Running<'_> {
     }
 }
 
-/// What to do with a command that is not a data command.
+/// The action for a command that is not a data command.
 enum Step {
     Answered(Reply),
     Exec,

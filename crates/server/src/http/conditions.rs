@@ -132,7 +132,7 @@ fn list(line: &[u8]) -> Option<Vec<Tag>> {
     (!tags.is_empty()).then_some(tags)
 }
 
-/// 412, with the present version of the key.
+/// Returns a 412 response with the current version of the key.
 pub(super) fn conflict(version: &str) -> Answer {
     let body = json!({ "error": "the key has another version", "version": version });
     let mut answer = Answer::json(StatusCode::PRECONDITION_FAILED, &body);

@@ -1,5 +1,5 @@
-//! `/console`: the files of the web console. They hold no data, so they need no password; the API
-//! that they ask does.
+//! `/console`: the static files of the web console. They contain no data, so they need no password; the API
+//! that they call does.
 
 use super::answer::Answer;
 use super::body::Body;
@@ -14,12 +14,12 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What the browser lets the console do: load its own files, ask its own server, and never turn text
-/// into markup or code.
+/// The content security policy: the console may load its own files and call its own server, and may never
+/// turn text into markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// A file of the folder `console`.
+/// A file in the `console` directory.
 struct File {
     name: &'static str,
     embedded: &'static [u8],
@@ -79,7 +79,7 @@ pub(super) fn has(path: &str) -> bool {
     path == "/console" || path.starts_with("/console/")
 }
 
-/// Answers a request for one of the files. `/` leads browsers to the page.
+/// Serves one of the console's files. `/` redirects browsers to the console.
 pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response<Body>, Answer> {
     if settings.console == ConsoleAccess::Off {
         let text = "this server has no console (console = off); /v1/openapi.json describes its API";
@@ -93,7 +93,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
     let name = match head.uri.path() {
         "/" => return Ok(home::moved("console")),
         "/console" => "index.html",
-        // The page names its files relative to the folder that it is in.
+        // The page refers to its files by relative URLs, which resolve correctly only without the slash.
         "/console/" => return Ok(home::moved("../console")),
         path => path.strip_prefix("/console/").unwrap_or_default(),
     };
@@ -116,7 +116,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
         (REFERRER_POLICY, "no-referrer"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
         (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-        // Another release may be behind the same address tomorrow: browsers ask whether the tag holds.
+        // The same address may serve a different release later, so browsers must revalidate the ETag.
         (CACHE_CONTROL, "no-cache"),
     ] {
         headers.insert(header, HeaderValue::from_static(value));
@@ -155,10 +155,12 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
-    /// All files together: a browser on a slow line loads them at once.
+    /// The size limit for all files together, because a browser loads them all at once, even on a slow
+    /// connection.
     const BYTES_MAX: usize = 256 << 10;
 
-    /// The libraries as npm has them (htm 3.1.1 with Preact, uPlot 1.6.32): a changed one is not theirs.
+    /// The hashes of the libraries as published on npm (htm 3.1.1 with Preact, uPlot 1.6.32), to detect
+    /// modifications.
     const VENDORED: &[(&str, &str)] = &[
         (
             "vendor/htm/standalone.module.js",
@@ -198,7 +200,8 @@ mod tests {
         assert!(bytes <= BYTES_MAX, "{bytes} bytes");
     }
 
-    /// Else the browser learns of a module only from the one that imports it: one round trip after the other.
+    /// Without preloading, the browser discovers a module only from its importer, which costs one round trip
+    /// after another.
     #[test]
     fn the_page_names_all_modules() {
         let page = FILES.iter().find(|file| file.name == "index.html").map(|file| file.embedded).unwrap();

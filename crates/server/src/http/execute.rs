@@ -19,12 +19,12 @@ use serde_json::json;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// How commands are to be executed.
+/// The options for executing commands.
 #[derive(Clone, Copy)]
 pub(super) struct Job<'j> {
     pub(super) namespace: NamespaceId,
     pub(super) consistency: Consistency,
-    /// Whether they form a transaction.
+    /// Whether the commands form a transaction.
     pub(super) atomic: bool,
     /// The idempotency key of the request.
     pub(super) request_id: Option<&'j [u8]>,
@@ -72,9 +72,9 @@ pub(super) async fn run_one(shared: &Shared, job: Job<'_>, words: &[&[u8]]) -> R
     replies.into_iter().next().ok_or_else(|| unexpected(&Reply::Nil))
 }
 
-/// Runs a command of the server itself. Returns its reply; `None`: it was not executed.
+/// Runs a command on behalf of the server itself. Returns its reply, or `None` if it failed.
 pub(crate) async fn run_own(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
-    // No client waits for the outcome, so the keys are left for clients.
+    // No client waits for the outcome, so save the automatic idempotency keys for clients.
     let job = Job { assigns_ids: false, ..Job::in_order(namespace, Consistency::default()) };
     run_one(shared, job, words).await.ok().filter(|reply| !reply.is_error())
 }

@@ -1,4 +1,5 @@
-//! `GET /v1/ns/{namespace}/keys` with `delimiter` or `details`: keys as folders, in order over all shards.
+//! `GET /v1/ns/{namespace}/keys` with `delimiter` or `details`: a sorted listing across all shards, in which
+//! keys with a common prefix are grouped into folders.
 
 use super::answer::Answer;
 use super::body::Body;
@@ -21,15 +22,16 @@ use serde_json::{Map, Value, json};
 const LISTED: u64 = 100;
 const LISTED_MAX: u64 = 1000;
 
-/// Keys of a folder that are looked at to find one that the user may see, where the rights alone do not tell.
+/// The maximum number of keys examined under a prefix to find one that the user may see, when the permissions
+/// alone do not decide it.
 const TRIED_KEYS: u32 = 1000;
 
-/// Whether a listing is one of these.
+/// Returns whether a request asks for this kind of listing.
 pub(super) fn is_wanted(query: &Query) -> bool {
     query.get("delimiter").is_some() || query.get("details").is_some()
 }
 
-/// The page that a request asks for.
+/// Returns the requested page of the listing.
 pub(super) async fn list(
     caller: &Caller<'_>,
     namespace: NamespaceId,
@@ -81,7 +83,7 @@ pub(super) async fn list(
     Ok(Answer::json(StatusCode::OK, &told).into_response())
 }
 
-/// Whether the user may see a key of this folder. A name must not tell of keys that are hidden.
+/// Returns whether the user may see any key in this folder. A folder name must not reveal hidden keys.
 async fn sees_below(caller: &Caller<'_>, namespace: NamespaceId, folder: &[u8]) -> Result<bool, Answer> {
     let places = match caller.sees_below(namespace, folder) {
         Below::All => return Ok(true),
@@ -98,7 +100,8 @@ async fn sees_below(caller: &Caller<'_>, namespace: NamespaceId, folder: &[u8]) 
     Ok(false)
 }
 
-/// The keys with type, size, time to live and version. What the listing does not know is asked for by commands.
+/// Returns the keys with their type, size, time to live and version. Details that the listing lacks are
+/// fetched with commands.
 async fn detailed(
     caller: &Caller<'_>,
     job: Job<'_>,
@@ -132,7 +135,7 @@ async fn detailed(
 fn of_facts(facts: &KeyFacts, now_ms: u64, replies: &[Reply]) -> Value {
     let bytes = match replies {
         [Reply::Integer(bytes)] => Some(*bytes),
-        // It was deleted meanwhile.
+        // The key was deleted in the meantime.
         _ => None,
     };
     json!({
@@ -143,7 +146,7 @@ fn of_facts(facts: &KeyFacts, now_ms: u64, replies: &[Reply]) -> Value {
     })
 }
 
-/// Of a key in an available namespace, which holds a string.
+/// Builds the details of a key in an available namespace, which always holds a string.
 fn of_replies(key: &[u8], replies: &[Reply]) -> Value {
     let (value, version) = match replies.first() {
         Some(Reply::Array(parts)) => match parts.as_slice() {

@@ -8,7 +8,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 
-/// `GET /metrics`, in the format that the scraper knows; `former=no` leaves out the former names.
+/// `GET /metrics`, in a format that the scraper accepts. `former=no` omits the deprecated metric names.
 pub(super) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
     let accept: Vec<&str> =
         head.headers.get_all(ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok()).collect();
@@ -19,7 +19,7 @@ pub(super) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
     response
 }
 
-/// Answers a request for `/healthz` or `/readyz`. `tells_why`: whether the user may know what is wrong.
+/// Handles `/healthz` or `/readyz`. `tells_why` is whether the user may see why the node is not ready.
 pub(super) fn about(shared: &Shared, path: &str, tells_why: bool) -> Response<Body> {
     let trouble = if path != "/readyz" {
         None

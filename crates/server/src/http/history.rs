@@ -1,4 +1,4 @@
-//! `/v1/status/history`: the last hour.
+//! `/v1/status/history`: the time series of the last hour.
 
 use super::answer::Answer;
 use super::body::Body;
@@ -10,7 +10,7 @@ use crate::shared::Shared;
 use hyper::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 
-/// Minutes that are told unless a request wants fewer.
+/// The default and maximum number of minutes returned.
 const MINUTES_MAX: u64 = 60;
 
 /// `GET /v1/status/history?minutes=M&series=A,B&scope=node|cluster`.
@@ -44,7 +44,7 @@ fn series_named(name: &[u8]) -> Result<Value, Answer> {
     })
 }
 
-/// That of this node. `series`: a list of names; anything else: all.
+/// Returns this node's history. `series` is an array of series names; any other value selects all series.
 pub(super) fn own(shared: &Shared, minutes: u64, series: &Value) -> Value {
     let step_ms = shared.settings().history_step.as_millis().max(1);
     let points = usize::try_from(u128::from(minutes) * 60_000 / step_ms).unwrap_or(POINTS_MAX);

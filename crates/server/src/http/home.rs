@@ -1,4 +1,4 @@
-//! `/` for browsers: leads to the console.
+//! Redirects browsers from `/` to the console.
 
 use super::body::Body;
 use hyper::header::{ACCEPT, CACHE_CONTROL, HeaderValue, LOCATION};
@@ -13,8 +13,8 @@ pub(super) fn is_asked_for(head: &Parts) -> bool {
         && head.headers.get_all(ACCEPT).iter().any(wants_page)
 }
 
-/// A redirect to a path relative to this one, so that it also works behind a proxy that adds a prefix. No cache keeps it: programs get another
-/// response at the same path.
+/// Returns a redirect to a relative path, so that it also works behind a proxy that adds a prefix. It must
+/// not be cached, because programs get a different response at the same path.
 pub(super) fn moved(to: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::full(""));
     *response.status_mut() = StatusCode::FOUND;

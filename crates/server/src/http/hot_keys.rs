@@ -10,7 +10,7 @@ use hyper::{Response, StatusCode};
 use kvorum_node::HotKeyRow;
 use serde_json::{Map, Value, json};
 
-/// `GET /v1/hotkeys?scope=node|cluster&limit=N`: those that the caller may read.
+/// `GET /v1/hotkeys?scope=node|cluster&limit=N`. Lists only keys that the caller may read.
 pub(super) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, Answer> {
     let (rights, node) = (&caller.rights, &caller.shared.node);
     let refused = |text: &str| Answer::text(StatusCode::BAD_REQUEST, text);

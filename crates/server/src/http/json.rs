@@ -99,8 +99,8 @@ pub(super) async fn set(
     Ok(Answer::json(StatusCode::OK, &answer).into_response())
 }
 
-/// `POST /set` with the answer of `GET /get` and a changed value: writes only if the key still has
-/// that version.
+/// `POST /set` with a response of `GET /get` whose value was changed. Writes only if the key still has that
+/// version.
 async fn write_back(
     shared: &Shared,
     id: Option<&[u8]>,

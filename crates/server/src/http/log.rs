@@ -9,7 +9,7 @@ use crate::shared::Shared;
 use hyper::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 
-/// Lines that are told unless a request wants another number, and at most.
+/// The default and the maximum number of lines returned.
 const TOLD: u64 = 100;
 const TOLD_MAX: u64 = 1000;
 
@@ -24,7 +24,7 @@ pub(super) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(Answer::json(StatusCode::OK, &json!({ "lines": lines })).into_response())
 }
 
-/// Those of this node, the newest first.
+/// Returns this node's log lines, newest first.
 pub(super) fn own(shared: &Shared, limit: usize) -> Value {
     let lines = shared.log.newest(limit).into_iter().map(|(time, line)| {
         let mut row = Map::new();

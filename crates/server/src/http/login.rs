@@ -1,5 +1,6 @@
-//! Who sends a request: the user of its `Authorization`, else that of the client's certificate, else `default`. A connection remembers whom it was
-//! accepted as, so that requests that follow need no hash of the password.
+//! Identifies the user of a request: from its `Authorization` header, otherwise from the client's
+//! certificate, otherwise `default`. A connection caches its last login, so that later requests need not hash
+//! the password.
 
 use crate::acl::{DEFAULT, Rights, UserTable, same};
 use crate::settings::ServerSettings;
@@ -10,23 +11,25 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) rights: Arc<Rights>,
-    /// Whether any client can be this user.
+    /// Whether the user needs no password.
     pub(super) is_open: bool,
-    /// Whether the connection was not accepted as this user before.
+    /// Whether this is a new login rather than the one cached by the connection.
     pub(super) is_new: bool,
 }
 
-/// Whom a connection was accepted as last, and by which header; without one, by its certificate.
+/// The most recent login of a connection, with its `Authorization` header. No header means a login by
+/// certificate.
 struct Accepted {
     header: Option<Vec<u8>>,
     generation: u64,
     login: Login,
 }
 
-/// What is known of a connection's client.
+/// The identity of a connection's client.
 #[derive(Default)]
 pub(super) struct Visitor {
-    /// The names of users in the client's certificate; `None`: it has shown none, or certificates log no user in.
+    /// The user names in the client's certificate, or `None` if the client presented no certificate or
+    /// certificate authentication is disabled.
     user_names: Option<Vec<String>>,
     accepted: Mutex<Option<Accepted>>,
 }
@@ -36,7 +39,7 @@ impl Visitor {
         Visitor { user_names, accepted: Mutex::default() }
     }
 
-    /// Whether it has shown a certificate that says who it is.
+    /// Returns whether the client presented a certificate that is used for authentication.
     pub(super) fn has_certificate(&self) -> bool {
         self.user_names.is_some()
     }
@@ -46,21 +49,22 @@ impl Visitor {
         let accepted = self.accepted.lock();
         let known = accepted.as_ref().filter(|known| known.generation == generation)?;
         let is_same = match (&known.header, header) {
-            // Several users may share a connection, through a proxy: none may guess another's header.
+            // Several users may share a connection through a proxy. Compare in constant time, so that none
+            // can guess another's header.
             (Some(known), Some(given)) => same(known, given),
             (known, given) => known.is_none() && given.is_none(),
         };
         is_same.then(|| known.login.clone())
     }
 
-    /// The connection was accepted with this header.
+    /// Caches a successful login with its header.
     pub(super) fn keep(&self, generation: u64, header: Option<&[u8]>, login: &Login) {
         let (header, login) = (header.map(<[u8]>::to_vec), Login { is_new: false, ..login.clone() });
         *self.accepted.lock() = Some(Accepted { header, generation, login });
     }
 }
 
-/// Finds the user of a request; `None`: there is none with this password.
+/// Authenticates a request. Returns `None` if the credentials match no user.
 pub(super) fn log_in(
     (settings, users): (&ServerSettings, &UserTable),
     (visitor, generation): (&Visitor, u64),
@@ -108,7 +112,7 @@ mod tests {
         };
         let (first, second) = (secret("first"), secret("second"));
         assert!(ask(&first, 1, "Bearer first").unwrap().is_new);
-        // The password is not looked at again: only a new generation makes the change count.
+        // The cached login is not checked again, so the new password takes effect only with a new generation.
         assert!(!ask(&second, 1, "Bearer first").unwrap().is_new);
         assert!(ask(&second, 2, "Bearer first").is_none());
         assert!(ask(&first, 1, "Bearer firsu").is_none() && ask(&first, 1, "Bearer").is_none());

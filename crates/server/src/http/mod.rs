@@ -71,10 +71,11 @@ pub(crate) use write_timeout::WriteTimeout;
 /// Timeout for the headers of a request, counted from the last response, and so the idle timeout.
 const IDLE_WITHIN: Duration = Duration::from_secs(75);
 
-/// Timeout for a client that reads nothing of a response. A backup would occupy its only slot.
+/// The timeout for a client that reads nothing of a response. Otherwise a stalled backup would occupy the
+/// only backup slot.
 const WRITES_WITHIN: Duration = Duration::from_secs(60);
 
-/// Delay of the answer to a wrong password, as in the Redis protocol.
+/// The delay before the response to a wrong password, as in the Redis protocol.
 const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Limit for the headers of a request in bytes.
@@ -109,7 +110,7 @@ pub(crate) async fn serve(stream: Stream, shared: Arc<Shared>, local: Arc<Local>
     }
 }
 
-/// Answers a request, and records it in the metrics, the slow log and, if its login fails, the audit log.
+/// Handles a request and records it in the metrics, the slow log and, if its login fails, the audit log.
 async fn answer_and_record(
     shared: &Arc<Shared>,
     access: Access,
@@ -153,7 +154,8 @@ async fn answer(
     if let Some(login) = session::of_token(shared, request.headers()) {
         request.extensions_mut().insert(login);
     }
-    // Read before the settings and users that it counts: what is remembered is never newer than them.
+    // Read the generation before the settings and users, so that a cached login is never tagged with a newer
+    // generation than the data that it was checked against.
     let generation = shared.generation();
     let answered = match auth::admit(&shared.settings(), &shared.acl.table(), generation, request) {
         Ok(admitted) => {

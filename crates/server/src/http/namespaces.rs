@@ -12,8 +12,7 @@ use hyper::{Method, Response, StatusCode};
 use kvorum_node::{Error, NamespaceChange, NamespaceId, NamespaceInfo, NamespaceSettings};
 use serde_json::{Map, Value, json};
 
-/// Stands for the version of a namespace. Namespaces have none, so that only the condition `*` can
-/// match.
+/// A placeholder version. Namespaces have no versions, so only the condition `*` can match.
 const UNTAGGED: u64 = u64::MAX;
 
 /// `GET /v1/ns`.
@@ -58,7 +57,8 @@ pub(super) async fn one(
     let conditions = Conditions::of(&head.headers)?;
     let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
     let is_matched = conditions.is_matched(version(known.as_ref()));
-    // A numbered database is there already, and is made anew where it can't be changed: not for who asks for a change.
+    // A numbered database always exists, so it is recreated if its mode or number of shards differs, unless
+    // `If-Match` shows that the client wants to modify the existing one.
     let stays = |known: &NamespaceInfo| {
         known.id.number().is_none() || !is_other(known) || head.headers.contains_key(IF_MATCH)
     };

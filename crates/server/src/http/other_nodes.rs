@@ -1,5 +1,5 @@
-//! `scope=cluster`: what the servers of a cluster ask each other. A question is a JSON object whose field `ask` says what is wanted; the answer is
-//! JSON, too, and comes from `answering`.
+//! Queries between the servers of a cluster, for `scope=cluster`. A query is a JSON object whose `ask` field
+//! names the request. The response is also JSON, and is produced by the `answering` module.
 
 use super::answer::Answer;
 use super::query::Query;
@@ -7,7 +7,8 @@ use crate::shared::Shared;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-/// Asks all other nodes. Those without an answer are told as `{"node": …, "error": …}`.
+/// Queries all other nodes. Returns their responses, and `{"node": …, "error": …}` for each node that did not
+/// respond.
 pub(super) async fn ask(shared: &Shared, question: &Value) -> (Vec<Value>, Vec<Value>) {
     let (mut answers, mut silent) = (Vec::new(), Vec::new());
     for one in shared.node.ask_servers(question.to_string().as_bytes()).await {

@@ -1,5 +1,5 @@
-//! The rights of a request: each route names the command whose right it needs. The table of routes is matched here as a whole, so that a new route
-//! can't do without one.
+//! Permission checks for HTTP requests. Each route requires the permission of a corresponding command. The
+//! routes are matched exhaustively here, so that a new route cannot be added without a check.
 
 use super::answer::Answer;
 use super::query::Query;
@@ -60,14 +60,15 @@ pub(super) struct Caller<'c> {
 }
 
 impl Caller<'_> {
-    /// Refuses with 403 unless the user may run this command in the namespace. The words need not be complete: only names count.
+    /// Fails with 403 unless the user may run this command in the namespace. `words` need not be a complete
+    /// command, because only the names in it are checked.
     pub(super) fn check(&self, namespace: NamespaceId, words: &[&[u8]]) -> Result<(), Answer> {
         if self.rights.is_all() {
             return Ok(());
         }
         let args = Args::new(words);
         let spec = find(&[args.name(), b"|", args.at(1)].concat()).or_else(|| find(args.name()));
-        // A command that is unknown is refused where it is executed.
+        // An unknown command is rejected when it is executed.
         spec.map_or(Ok(()), |spec| self.check_command(namespace, spec, args))
     }
 
@@ -125,7 +126,7 @@ impl Caller<'_> {
         matches!(parts.as_slice(), [_, Reply::Array(keys)] if !keys.is_empty())
     }
 
-    /// Which of the keys that begin so the user may see in a listing.
+    /// Returns which of the keys that start with `prefix` the user may see in a listing.
     pub(super) fn sees_below(&self, namespace: NamespaceId, prefix: &[u8]) -> Below {
         let name = || self.shared.name_of(namespace);
         match find(b"scan") {
@@ -141,7 +142,7 @@ impl Caller<'_> {
         if !self.reads_only {
             return Ok(());
         }
-        // What is no command is not executed.
+        // Invalid commands can be skipped, because they are never executed.
         let writes = |spec: &&CommandSpec| !spec.flags.has(Flags::READONLY);
         let refused = commands.filter_map(|args| resolve(args).ok()).find(writes);
         match refused {
@@ -154,21 +155,22 @@ impl Caller<'_> {
         }
     }
 
-    /// Whether the user may know why the node does not serve.
+    /// Returns whether the user may see why the node is not ready.
     pub(super) fn may_know(&self) -> bool {
         let Some(info) = find(b"info") else { return false };
         let here = Namespace { id: NamespaceId::ZERO, name: &String::new };
         self.rights.check(info, Args::new(&[b"INFO"]), here).is_ok()
     }
 
-    /// Adds an event of an administrator to the audit log.
+    /// Records an administrative action in the audit log.
     pub(super) fn tell(&self, event: &'static str, field: &'static str, name: &[u8]) {
         let event = audit::Event::new(event).with("user", self.rights.user());
         let event = event.with("client", self.address.to_string()).with("protocol", "http");
         self.shared.audit.add(event.with(field, name));
     }
 
-    /// Refuses a request to a route that the user may not use. Routes with keys in the body check them when they have it.
+    /// Rejects a request for a route that the user may not use. Routes with keys in the body check those keys
+    /// once the body has been read.
     pub(super) fn permit(
         &self,
         to: To,
@@ -180,7 +182,8 @@ impl Caller<'_> {
         if self.reads_only && *method != Method::GET && !is_checked_later {
             return Err(Answer::text(StatusCode::FORBIDDEN, "NOPERM this session only reads"));
         }
-        // What an operator needs to diagnose and recover a cluster without a majority stays open.
+        // The routes that an operator needs to diagnose and recover a cluster without a majority stay
+        // available.
         let is_for_recovery =
             matches!(to, To::Status | To::Cluster | To::Metrics | To::Health | To::MayStop | To::Recover);
         if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
@@ -220,19 +223,21 @@ impl Caller<'_> {
             }
             To::Remove | To::RemoveLost | To::Recover => self.check(zero, &[b"NODE", b"REMOVE", name(0)]),
             To::Drain => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
-            // Both tell what a node is busy with.
+            // Both reveal what a node is doing.
             To::SlowLog | To::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),
             To::Clients => self.check(zero, &[b"CLIENT", b"LIST"]),
             To::Client => self.check(zero, &[b"CLIENT", b"KILL"]),
-            // Only keys that the user may read are told.
+            // Only keys that the user may read are reported.
             To::HotKeys => self.check(zero, &[b"HOTKEYS", b"GET"]),
             To::Backup => self.check_all(None, "save"),
-            // The keys of `POST /set` are in its body, and so is the password of a session; the others tell nothing.
+            // The keys of `POST /set` and the password of a session are in the body. The other routes reveal
+            // nothing.
             To::Set | To::Session | To::CommandList | To::Document | To::Health => Ok(()),
         }
     }
 
-    /// The namespace of this name. One that the user may not use is refused whether or not it exists, so that names can't be probed.
+    /// Looks up a namespace by name. A name that the user may not use is denied whether or not it exists, so
+    /// that names cannot be probed.
     fn named(&self, name: &[u8]) -> Result<NamespaceId, Answer> {
         self.check_name(name)?;
         super::namespaces::named(self.shared, name)

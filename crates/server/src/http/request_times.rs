@@ -8,7 +8,8 @@ use std::time::Duration;
 /// A route's pattern, a method, a status.
 type Kind = (&'static str, &'static str, u16);
 
-/// Of each kind that has come. All three parts have few values.
+/// A latency histogram for each combination seen so far. All three labels have few values, so the map stays
+/// small.
 #[derive(Default)]
 pub(crate) struct RequestTimes(Mutex<BTreeMap<Kind, DurationCounter>>);
 

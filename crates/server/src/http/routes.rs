@@ -165,7 +165,7 @@ pub(super) async fn answer(
     }
 }
 
-/// Does something with a node of the cluster.
+/// Drains or removes a node of the cluster.
 async fn on_node(
     caller: &Caller<'_>,
     to: To,
@@ -276,7 +276,7 @@ mod tests {
         }
     }
 
-    /// With this, a test of all paths in the document covers all routes.
+    /// This test ensures that a test of all paths in the OpenAPI document covers all routes.
     #[test]
     fn the_document_describes_each_route_and_nothing_else() {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();

@@ -1,5 +1,5 @@
-//! `/v1/session`: tokens in place of passwords, for programs in browsers. A token comes with every request, so that a foreign page has nothing
-//! to borrow, as it would have a cookie.
+//! `/v1/session`: tokens that replace passwords for programs in browsers. A token is sent explicitly with
+//! every request, so, unlike a cookie, it cannot be used by a page of another origin.
 
 use super::answer::Answer;
 use super::auth::TokenLogin;
@@ -17,7 +17,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-/// What the token of a request stands for, if it has one.
+/// Looks up the login for a request's token, if the request has one.
 pub(super) fn of_token(shared: &Shared, headers: &HeaderMap) -> Option<TokenLogin> {
     let token = super::auth::token(headers)?;
     let (settings, table) = (shared.settings(), shared.acl.table());
@@ -48,7 +48,7 @@ pub(super) async fn answer(
     }
 }
 
-/// Who sends the request, and what the console may do.
+/// Describes the request's user and the access level of the console.
 fn tell(caller: &Caller<'_>, head: &Parts) -> Response<Body> {
     let (shared, settings) = (caller.shared, caller.shared.settings());
     let login = head.extensions.get::<TokenLogin>().and_then(|token| token.0.as_ref());
@@ -66,7 +66,7 @@ fn word(reads_only: bool) -> &'static str {
     if reads_only { "read" } else { "write" }
 }
 
-/// What a client logs in with.
+/// The body of a login request.
 struct Wanted {
     user: String,
     password: String,

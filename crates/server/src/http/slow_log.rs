@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Commands that are told unless a request wants another number.
+/// The default number of entries returned.
 const TOLD: u64 = 128;
 
 /// `GET /v1/slowlog?limit=N&scope=node|cluster`.
@@ -35,7 +35,7 @@ pub(super) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(Answer::json(StatusCode::OK, &json!({ "entries": entries, "silent": silent })).into_response())
 }
 
-/// A request that was answered.
+/// A completed request.
 pub(super) struct Finished<'r> {
     pub(super) route: &'static str,
     pub(super) method: &'r Method,
@@ -43,7 +43,8 @@ pub(super) struct Finished<'r> {
     pub(super) traced: &'r Traced,
 }
 
-/// Notes a request on keys if it was slow. `took`: from its head to the head of its response.
+/// Records a request on keys if it was slow. `took` is the time from the request's headers to the response's
+/// headers.
 pub(super) fn note(shared: &Shared, request: &Finished<'_>, client: SocketAddr, took: Duration) {
     let Times { body, commit, waited } = request.traced.times();
     let (settings, took) = (shared.settings(), took.saturating_sub(body + commit));
@@ -66,7 +67,7 @@ pub(super) fn note(shared: &Shared, request: &Finished<'_>, client: SocketAddr, 
     shared.slow_log.http(request, took, &settings);
 }
 
-/// Those of this node, the newest first.
+/// Returns this node's entries, newest first.
 pub(super) fn own(shared: &Shared, limit: usize) -> Vec<Value> {
     let number = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
     let row = |entry: crate::slow_log::Entry| {

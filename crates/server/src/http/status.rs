@@ -1,4 +1,4 @@
-//! `/v1/status`: what a node is, how it does, and what is wrong. It also works on a standalone node,
+//! `/v1/status`: a node's identity, its current load and its problems. It also works on a standalone node,
 //! which has no `/v1/cluster`.
 
 use super::answer::Answer;
@@ -14,14 +14,15 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// Copies of an entry in an available namespace that does not say.
+/// The default replication factor of an available namespace.
 const COPIES_DEFAULT: usize = 3;
 
-/// The system is asked once: it reads several files of the control group for its answer.
+/// The number of cores. It is cached because determining it reads several cgroup files.
 static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
 
-/// The answer for `scope=cluster`. An open console asks for it all the time, so its largest part is written without a detour through a [`Value`].
+/// The response for `scope=cluster`. An open console polls it constantly, so its largest part is serialized
+/// directly rather than through a [`Value`].
 #[derive(Serialize)]
 struct OfCluster<'a> {
     #[serde(flatten)]
@@ -44,7 +45,7 @@ pub(super) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(Answer::json(StatusCode::OK, &status).into_response())
 }
 
-/// What this node tells of itself.
+/// Returns the status of this node.
 pub(super) fn own(shared: &Shared) -> Value {
     let node = &shared.node;
     let (problems, cluster) = node.problems_and_cluster();
@@ -87,7 +88,7 @@ pub(super) fn own(shared: &Shared) -> Value {
     })
 }
 
-/// A number as JSON, whole ones without a point; null: it is not known.
+/// Converts a number to JSON, with no decimal point for whole numbers and null for an unknown value.
 pub(super) fn number(value: Option<f64>) -> Value {
     match value.filter(|value| value.is_finite()) {
         Some(whole) if whole.fract() == 0.0 && whole >= 0.0 => (whole as u64).into(),
@@ -113,8 +114,9 @@ fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &Latest)
     shared.node.stats().namespaces.iter().map(of).collect()
 }
 
-/// Which part of the keys that this node has count as its own, so that the sum over all nodes is that of the namespace: those that it leads, or,
-/// where there is no leader, one copy of each.
+/// Returns the fraction of this node's keys that are attributed to it, so that the sum over all nodes equals
+/// the size of the namespace. These are the keys that it leads or, in a leaderless namespace, its keys
+/// divided by the number of replicas.
 fn own_part(shared: &Shared, cluster: &ClusterStatus, namespace: &NamespaceStats) -> f64 {
     if namespace.namespace.mode() == Mode::Available {
         let known = shared.node.namespaces().get(namespace.name.as_bytes());

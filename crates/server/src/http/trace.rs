@@ -1,4 +1,4 @@
-//! What one HTTP request waited for, and the trace that it belongs to: for the log of slow requests.
+//! The wait times and the trace id of an HTTP request, for the slow log.
 
 use bytes::Bytes;
 use hyper::header::HeaderMap;
@@ -11,21 +11,21 @@ tokio::task_local! {
     static CURRENT: Arc<Traced>;
 }
 
-/// A request, while it is answered.
+/// The tracing state of a request in progress.
 pub(super) struct Traced {
-    /// The trace that it belongs to; empty: none.
+    /// The trace id, or empty if there is none.
     pub(super) id: Bytes,
     times: Mutex<Times>,
 }
 
-/// What a request waited for.
+/// The wait times of a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Times {
-    /// For the client to send the body.
+    /// Time spent waiting for the client to send the body.
     pub(super) body: Duration,
-    /// For the commit on a standalone node, which the slow log notes apart.
+    /// Time spent waiting for the commit on a standalone node, which the slow log records separately.
     pub(super) commit: Duration,
-    /// For the disk, and for other nodes.
+    /// Time spent waiting for the disk and for other nodes.
     pub(super) waited: Waited,
 }
 
@@ -34,7 +34,7 @@ impl Traced {
         Arc::new(Traced { id: id_of(headers), times: Mutex::default() })
     }
 
-    /// Answers the request. What that waits for is noted.
+    /// Runs `answer` with this request as the current one, so that its waits are recorded.
     pub(super) fn answer<F: Future>(self: &Arc<Self>, answer: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(Arc::clone(self), answer)
     }
@@ -44,23 +44,25 @@ impl Traced {
     }
 }
 
-/// Adds to what the current request has waited for. Commands that the server runs for itself belong to none.
+/// Adds to the wait times of the current request. Does nothing for commands that the server runs on its own
+/// behalf.
 pub(super) fn note(add: impl FnOnce(&mut Times)) {
     let _ = CURRENT.try_with(|current| add(&mut current.times.lock()));
 }
 
-/// As [`note`], of commands.
+/// Like [`note`], for the wait times of executed commands.
 pub(super) fn waited(more: Waited) {
     note(|times| times.waited = times.waited + more);
 }
 
-/// The trace of the current request; empty: none.
+/// Returns the trace id of the current request, or an empty string if there is none.
 pub(super) fn current() -> String {
     let trace = CURRENT.try_with(|current| current.id.clone()).unwrap_or_default();
     String::from_utf8_lossy(&trace).into_owned()
 }
 
-/// The trace id in `traceparent`, by the rules of W3C Trace Context; empty: there is none, or one that has to be ignored.
+/// Returns the trace id in `traceparent`, according to W3C Trace Context. The result is empty if the header
+/// is missing or must be ignored.
 fn id_of(headers: &HeaderMap) -> Bytes {
     let mut all = headers.get_all("traceparent").iter();
     match (all.next(), all.next()) {
@@ -69,7 +71,7 @@ fn id_of(headers: &HeaderMap) -> Bytes {
     }
 }
 
-/// `version-trace-parent-flags`. Later versions may add fields behind these.
+/// Parses `version-trace-parent-flags` and returns the trace id. Later versions may append fields.
 fn parse(header: &[u8]) -> Option<&[u8]> {
     let (known, rest) = header.split_at_checked(55)?;
     let parts: Vec<&[u8]> = known.split(|byte| *byte == b'-').collect();

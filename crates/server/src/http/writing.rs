@@ -61,7 +61,7 @@ impl Write<'_> {
         Err(Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the key changes too fast: try again"))
     }
 
-    /// The reply, or the present version if it is not the required one.
+    /// Applies the change. Returns the reply, or the key's current version if it is not the required one.
     async fn change(&self, change: &Change<'_>, demand: Demand) -> Result<Result<Reply, String>, Answer> {
         let version = match demand {
             Demand::Version(version) => Some(version.to_string()),

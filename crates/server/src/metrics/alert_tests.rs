@@ -1,12 +1,14 @@
-//! For each alert the measures of a well node and those of one that is not, from which `ops/alerts_test.yml` is made: `promtool test rules` runs it.
+//! Example metrics of a healthy and an unhealthy node for each alert. `ops/alerts_test.yml` is generated from
+//! them and is run by `promtool test rules`.
 
 use super::alerts::{ALERTS, Alert};
 
-/// Samples of each series: one each 15 s.
+/// The number of samples in each series, one every 15 s.
 const SAMPLES: usize = 500;
 
-/// Alert, the labels that it has, when to look at it, and series: labels beside job and instance, the value if all is well, the value if not. A
-/// value is `START+STEP`.
+/// An alert's name, its expected labels, the evaluation time, and the input series. Each series has a metric
+/// name, labels besides job and instance, a healthy value and an unhealthy value. A value has the form
+/// `START+STEP`.
 type Example = (
     &'static str,
     &'static str,

@@ -1,14 +1,14 @@
-//! The table of alerts, from which `ops/alerts.yml` is made. Problems that a node finds by itself are told by `kvorum_problem`; the others follow
-//! from measures.
+//! The table of alerts, from which `ops/alerts.yml` is generated. Problems that a node detects itself are
+//! reported through `kvorum_problem`; the other alerts are derived from metrics.
 
 pub(super) struct Alert {
     pub(super) name: &'static str,
     pub(super) severity: &'static str,
-    /// PromQL: it holds for every series that this returns.
+    /// A PromQL expression. The alert applies to every series that it returns.
     pub(super) expression: &'static str,
-    /// How long it has to hold.
+    /// How long the condition must hold before the alert fires.
     pub(super) lasts: &'static str,
-    /// The same in words.
+    /// A description of the condition.
     pub(super) when: &'static str,
     pub(super) remedy: &'static str,
 }

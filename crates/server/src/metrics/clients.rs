@@ -1,11 +1,11 @@
-//! What clients do, and what they get.
+//! Metrics about clients, their commands and namespaces.
 
 use super::table::{Metric, Samples, Sources, counter, gauge, histogram};
 use crate::counters::read;
 use crate::tally::NAMESPACES_MAX;
 use kvorum_node::NamespaceStats;
 
-/// Codes of errors that are told one by one; scripts may answer any others.
+/// Error codes that get a label of their own. Scripts may return arbitrary other codes.
 const CODES: [&str; 20] = [
     "ERR",
     "WRONGTYPE",
@@ -192,7 +192,8 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     }),
 ];
 
-/// A sample for each namespace; those that are not counted one by one are `other`, as in the other measures.
+/// Adds a sample for each namespace. Namespaces that are not counted individually are summed as `other`, as
+/// in the other metrics.
 fn of_each(from: &Sources<'_>, to: &mut Samples, value: impl Fn(&NamespaceStats) -> u64) {
     let is_apart = |namespace: &&NamespaceStats| usize::from(namespace.namespace.id()) < NAMESPACES_MAX;
     let (apart, others): (Vec<_>, Vec<_>) = from.node.namespaces.iter().partition(is_apart);

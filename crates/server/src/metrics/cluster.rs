@@ -1,10 +1,10 @@
-//! The node, and its cluster as it sees it.
+//! Metrics about the node and its view of the cluster.
 
 use super::table::{Metric, Samples, Sources, counter, gauge};
 use kvorum_node::{Problem, ShardStatus};
 use std::collections::BTreeMap;
 
-/// Of a node without a cluster there is no sample.
+/// Defines a gauge that has no sample on a standalone node.
 macro_rules! of_cluster {
     ($name:literal, $help:literal, |$cluster:ident| $value:expr) => {
         gauge($name, &[], $help, |from, to| {

@@ -1,12 +1,13 @@
-//! The table of the dashboard's panels, from which `ops/grafana.json` is made: the cluster, then its nodes, then namespaces.
+//! The table of dashboard panels, from which `ops/grafana.json` is generated: the cluster, then its nodes,
+//! then namespaces.
 
 use serde_json::{Value, json};
 
 struct Panel {
     title: &'static str,
-    /// As Grafana calls it.
+    /// Grafana's name for the unit.
     unit: &'static str,
-    /// PromQL, and how each series is called.
+    /// PromQL expressions, each with its legend format.
     queries: &'static [(&'static str, &'static str)],
 }
 
@@ -288,7 +289,7 @@ pub(super) fn json() -> String {
     serde_json::to_string_pretty(&dashboard).unwrap() + "\n"
 }
 
-/// A choice at the top: one value, several, or all.
+/// Returns a dashboard variable that can select one value, several, or all.
 fn variable(name: &str, query: &str, source: &Value) -> Value {
     json!({
         "name": name, "type": "query", "datasource": source, "query": query, "refresh": 2,

@@ -1,4 +1,5 @@
-//! The files that are made from the tables: `docs/metrics.md`, `ops/alerts.yml`, `ops/grafana.json`. A test keeps them current.
+//! Generates `docs/metrics.md`, `ops/alerts.yml` and `ops/grafana.json` from the tables. A test keeps them
+//! current.
 
 use super::alert_tests;
 use super::alerts::{self, ALERTS};

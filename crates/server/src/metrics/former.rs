@@ -1,4 +1,4 @@
-//! The names that metrics had before. They are told beside the new ones, so that dashboards keep working.
+//! Deprecated metric names. They are exported alongside the new ones, so that dashboards keep working.
 
 use super::table::{Kind, Sources, Value};
 use super::text::Text;
@@ -6,7 +6,8 @@ use crate::cores;
 use crate::counters::read;
 use crate::info;
 
-/// Former names, without `kvorum_`, and what took their place; empty: a figure for those who work on the engine.
+/// Deprecated names, without `kvorum_`, and their replacements. An empty replacement marks an internal metric
+/// for engine developers.
 pub(super) const FORMER: &[(&str, &str)] = &[
     ("connections_refused", "connections_rejected_total"),
     ("http_requests", "http_request_duration_seconds_count"),
@@ -80,7 +81,7 @@ pub(super) const FORMER: &[(&str, &str)] = &[
     ("engine_write_amplification_milli", ""),
 ];
 
-/// Adds all of them.
+/// Writes the metrics under their deprecated names.
 pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
     let mut put = |name: &str, kind, value: Value| {
         let now = FORMER.iter().find(|(former, _)| *former == name).map_or("", |(_, now)| *now);

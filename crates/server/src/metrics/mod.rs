@@ -1,5 +1,5 @@
-//! `/metrics`: measures for Prometheus and other readers of its formats. All of them stand in one table, from which
-//! `docs/metrics.md` is made.
+//! `/metrics`: metrics for Prometheus and compatible scrapers. They are defined in one table, from which
+//! `docs/metrics.md` is generated.
 
 #[cfg(test)]
 mod alert_tests;
@@ -37,7 +37,7 @@ fn all() -> impl Iterator<Item = &'static Metric> {
     GROUPS.iter().flat_map(|(_, metrics)| *metrics)
 }
 
-/// All metrics. `with_former`: also under the names that they had before.
+/// Renders all metrics. With `with_former`, the deprecated names are included.
 pub(crate) fn text(shared: &Shared, format: Format, with_former: bool) -> String {
     let sources = Sources::of(shared);
     let mut text = Text::new(format);

@@ -1,4 +1,4 @@
-//! The process, under the names that Prometheus' client libraries use.
+//! Process metrics, under the names that Prometheus' client libraries use.
 
 use super::table::{Metric, counter, gauge};
 use crate::cores;

@@ -1,4 +1,4 @@
-//! The storage engine and its device.
+//! Metrics about the storage engine and its disk.
 
 use super::table::{Metric, counter, gauge, histogram};
 

@@ -5,11 +5,12 @@ use kvorum_node::{ClusterStatus, Durations, Measures, NodeStats, Problem, PubSub
 
 /// A metric.
 pub(super) struct Metric {
-    /// Without `kvorum_` in front, and without `_total` at the end of a counter. `process_…` has no prefix.
+    /// The name without the `kvorum_` prefix and without a counter's `_total` suffix. `process_…` names get
+    /// no prefix.
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) labels: &'static [&'static str],
-    /// What it tells, without a full stop.
+    /// The help text, without a full stop.
     pub(super) help: &'static str,
     /// Adds the samples: one, or one for each combination of labels.
     pub(super) read: fn(&Sources<'_>, &mut Samples),
@@ -18,7 +19,7 @@ pub(super) struct Metric {
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Only rises, but for restarts.
+    /// Only increases, except across restarts.
     Counter,
     Gauge,
     Histogram,
@@ -52,13 +53,13 @@ pub(super) const fn histogram(
 }
 
 impl Metric {
-    /// The name of the family: what stands after `# TYPE` in OpenMetrics.
+    /// Returns the name of the metric family, as it appears after `# TYPE` in OpenMetrics.
     pub(super) fn family(&self) -> String {
         if self.name.starts_with("process_") { self.name.to_owned() } else { format!("kvorum_{}", self.name) }
     }
 }
 
-/// What the values are read from, all of one moment.
+/// A snapshot from which all metrics are read.
 pub(super) struct Sources<'a> {
     pub(super) shared: &'a Shared,
     pub(super) node: NodeStats,
@@ -81,7 +82,7 @@ impl Sources<'_> {
         }
     }
 
-    /// A figure of the available namespaces; 0 for a node without a cluster.
+    /// Returns a statistic of the available namespaces, or 0 on a standalone node.
     pub(super) fn available(&self, name: &str) -> u64 {
         self.node.available.iter().find(|(known, _)| *known == name).map_or(0, |(_, value)| *value)
     }

@@ -15,7 +15,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The one that a scraper wants, by its `Accept` header.
+    /// Chooses the format from a scraper's `Accept` header.
     pub(crate) fn wanted(accept: &str) -> Format {
         let has = |kind| accept.contains(kind);
         if has("text/plain") && !has("application/openmetrics-text") {
@@ -25,7 +25,7 @@ impl Format {
         }
     }
 
-    /// Its media type.
+    /// Returns the media type of the format.
     pub(crate) fn content_type(self) -> &'static str {
         match self {
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -44,7 +44,7 @@ impl Text {
         Text { out: String::new(), format }
     }
 
-    /// Adds a metric; nothing without samples.
+    /// Writes a metric family, unless it has no samples.
     pub(super) fn family(&mut self, metric: &Metric, samples: &Samples) {
         if samples.is_empty() {
             return;
@@ -58,7 +58,8 @@ impl Text {
         }
     }
 
-    /// Writing to a string can't fail, here and below.
+    /// Writes the `# HELP` and `# TYPE` lines. Write errors are ignored here and below, because writing to a
+    /// `String` cannot fail.
     pub(super) fn head(&mut self, name: &str, kind: Kind, help: &str) {
         let kind_word = match kind {
             Kind::Counter => "counter",

@@ -22,7 +22,8 @@ fn threads_follow_the_load_and_the_free_cores() {
     assert_eq!([1.1, 1.6, 1.9].map(|free| after(2, 2, 2.0, Some(free))), [1, 2, 2]);
 }
 
-/// Reads that missed the caches stayed on one thread beside a client that took a third of a core, at 0.6 of the rate of two.
+/// Regression: reads that missed the caches stayed on one thread when a client used a third of a core, and
+/// reached only 0.6 of the throughput of two threads.
 #[test]
 fn reads_get_a_thread_whose_core_a_light_client_shares() {
     let after = |active: usize, own: f64, client: f64, only_reads| {
@@ -105,7 +106,7 @@ fn a_connection_keeps_its_session_on_its_way_to_another_thread_and_back_and_can_
     (0..120).for_each(|_| assert_eq!(call(&mut client, ""), "+OK"));
     let mut other = connect();
     assert_eq!((call(&mut other, "EXISTS k"), call(&mut client, "EXISTS k")), (":0".into(), ":1".into()));
-    // A new node expects long values, and answers its first reads in the usual way.
+    // A new node expects long values, so its first reads do not take the fast path for strings.
     (0..100).for_each(|_| assert_eq!(call(&mut other, "GET k"), "$-1"));
     let home = &shared.threads.all.get().unwrap()[1].local;
     assert!((50..=100).contains(&home.string_reads.load(Relaxed)));

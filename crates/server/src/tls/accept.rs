@@ -1,5 +1,5 @@
-//! The beginning of a connection: recognises TLS, completes the handshake, and refuses clients in
-//! the protocol that they speak.
+//! Connection setup: detects TLS, completes the handshake, and refuses clients in the protocol that they
+//! speak.
 
 use super::ClientTls;
 use crate::counters;
@@ -23,7 +23,7 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// How long a client that is refused may take to read the reason.
 const REASON_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why a connection without TLS is refused.
+/// The error message for a connection without TLS.
 const PLAIN: &str = "this port takes TLS connections only: redis-cli --tls, or an address that begins with rediss:// or https://";
 
 /// Prepares an accepted connection. `None`: it was refused or has ended. `denied`: the reason for
@@ -60,9 +60,9 @@ pub(crate) async fn open(
 
 /// A connection whose first byte has arrived.
 enum Opened {
-    /// It can be used.
+    /// The connection is ready for use.
     Ready(Stream),
-    /// It is plain, and TLS is required.
+    /// The connection is plaintext although TLS is required.
     Plain(TcpStream),
 }
 
@@ -88,7 +88,7 @@ async fn secure(socket: TcpStream, endpoint: Endpoint, tls: &ClientTls) -> io::R
     match timeout_at(until, handshake).await? {
         Ok(stream) => Ok(Opened::Ready(Stream::secured(stream))),
         Err((error, socket)) => {
-            // The client may not have read yet why it is refused.
+            // Linger, because the client may not have read the TLS alert yet.
             refuse(Stream::Plain(socket), "").await;
             Err(error)
         }

@@ -1,4 +1,5 @@
-//! `CONFIG SET tls-cert-file … tls-key-file …`: other files while the server runs. They are checked together, and take effect together.
+//! `CONFIG SET tls-cert-file … tls-key-file …`: switches to other certificate files while the server runs.
+//! The files are validated together and take effect together.
 
 use super::{ClientTls, TlsSettings};
 use crate::shared::Shared;
@@ -16,13 +17,14 @@ pub(crate) fn is_file(name: &[u8]) -> bool {
     [CERTIFICATE, KEY].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// The present value of such a setting; empty without TLS.
+/// Returns the current value of one of these settings, or an empty string without TLS.
 pub(crate) fn file_in_use(shared: &Shared, file: fn(&TlsSettings) -> &Path) -> String {
     let certificates = shared.certificates.as_ref();
     certificates.map_or_else(String::new, |known| file(&known.settings()).display().to_string())
 }
 
-/// Reads the files that these settings name. Nothing changes yet. `None`: there is nothing to change.
+/// Loads and validates the files that these settings name, without applying them. Returns `None` if there is
+/// nothing to change.
 pub(crate) async fn check(
     shared: &Shared,
     pairs: &[&[&[u8]; 2]],

@@ -27,35 +27,38 @@ const HTTP_PROTOCOL: &[u8] = b"http/1.1";
 /// TLS for clients. All files are PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The server's certificate, with those between it and its authority.
+    /// The server's certificate, with any intermediate certificates.
     pub certificate_file: PathBuf,
-    /// Its private key.
+    /// The private key of the server's certificate.
     pub key_file: PathBuf,
     /// Whether connections without TLS are refused.
     pub is_required: bool,
-    /// The authorities whose certificates clients may show; `None`: they are not asked for any.
+    /// The certificate authorities for client certificates. With `None`, clients are not asked for a
+    /// certificate.
     pub authority_file: Option<PathBuf>,
-    /// Whether clients must show one. Health checks over HTTP need none.
+    /// Whether clients must present a certificate. HTTP health checks are exempt.
     pub needs_client_certificate: bool,
-    /// Where such a certificate names the user that its client is logged in as; `None`: nowhere.
+    /// The field of a client certificate that names the user to log in as. `None` disables certificate
+    /// authentication.
     pub user_in: Option<NameField>,
 }
 
-/// What is made of the files.
+/// The TLS configuration loaded from the files.
 #[derive(Clone)]
 pub struct ClientTls {
     resp: TlsAcceptor,
     http: TlsAcceptor,
     /// Whether connections without TLS are refused.
     pub(crate) is_required: bool,
-    /// Whether only health checks are answered without a client certificate.
+    /// Whether only health checks are served without a client certificate.
     pub(crate) needs_client_certificate: bool,
     user_in: Option<NameField>,
     ends_unix_seconds: i64,
 }
 
 impl ClientTls {
-    /// The names of users in the certificate that a client has shown; `None`: there is none, or certificates log no user in.
+    /// Returns the user names in a client's certificate, or `None` if there is no certificate or certificate
+    /// authentication is disabled.
     pub(crate) fn user_names(&self, stream: &Stream) -> Option<Vec<String>> {
         Some(names(stream.certificate()?, self.user_in?))
     }

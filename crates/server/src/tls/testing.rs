@@ -11,7 +11,7 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// A certificate for localhost that signs itself, as files in `dir`.
+/// Writes a self-signed certificate for localhost to `dir`, and returns settings that use it.
 pub(crate) fn settings(dir: &Path) -> TlsSettings {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let settings = TlsSettings {
@@ -27,7 +27,7 @@ pub(crate) fn settings(dir: &Path) -> TlsSettings {
     settings
 }
 
-/// A server's configuration, and what its clients connect with.
+/// Returns a server configuration and a client connector that trusts it.
 pub(crate) fn pair() -> (ClientTls, TlsConnector) {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path());
