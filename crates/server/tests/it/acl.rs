@@ -51,7 +51,7 @@ fn a_user_may_do_what_its_rules_say() {
     );
     let scan = app.call("SCAN 0 COUNT 100");
     assert!(scan.contains("app:1") && !scan.contains("other") && !scan.contains("tmp"), "{scan}");
-    // The change counts for open connections.
+    // The change applies to open connections.
     assert_eq!(admin.call("ACL SETUSER app resetkeys ~other"), "+OK|");
     app.script(&[("GET app:1", NO_KEY), ("GET other", "$1|o|")]);
     let log = admin.call("ACL LOG 100");
@@ -85,7 +85,7 @@ fn a_refused_key_among_allowed_ones_is_refused_once_and_in_its_place() {
     assert!(log.starts_with("*1|") && log.contains("|$5|count|:2|") && log.contains("|$5|other|"), "{log}");
 }
 
-/// It was given the element, because only its first try was checked.
+/// Regression: the client received the element, because only the first attempt of its command was checked.
 #[test]
 fn a_command_that_waits_loses_its_right_with_its_user() {
     let server = start();
@@ -113,7 +113,7 @@ fn a_right_revoked_bites_in_the_midst_of_a_pipeline() {
 /// How many reads are sent at once.
 const BURST: usize = 64;
 
-/// A client that reads the key `a` in a pipeline without an end: there is always a burst of commands that is not answered yet.
+/// A client that reads the key `a` in an endless pipeline, so that one burst of commands is always in flight.
 pub(crate) struct Reads<'c> {
     client: &'c mut Client,
     burst: Vec<u8>,
@@ -128,7 +128,8 @@ impl Reads<'_> {
         reads
     }
 
-    /// Sends a burst, and returns how many of the one before were refused: its last ones.
+    /// Sends a burst and returns how many commands of the previous burst were denied. The denied commands
+    /// must be its last ones.
     fn more(&mut self) -> usize {
         self.client.send(&self.burst);
         let replies: Vec<String> = (0..BURST).map(|_| self.client.reply()).collect();
@@ -137,7 +138,7 @@ impl Reads<'_> {
         BURST - allowed
     }
 
-    /// Goes on until all reads of a burst are refused. Returns how many bursts were not.
+    /// Continues until all reads of a burst are denied. Returns the number of bursts before that one.
     pub(crate) fn until_refused(mut self) -> usize {
         (0..).find(|_| self.more() == BURST).unwrap_or_default()
     }
@@ -164,9 +165,9 @@ fn logins() {
     assert_eq!(client.call("ACL WHOAMI"), "$1|a|");
     let log = client.call("ACL LOG");
     assert_eq!(log.matches("|$4|auth|").count(), 3, "{log}");
-    // A password may have been typed there.
+    // An unknown user name is not logged, because it may be a mistyped password.
     assert!(!log.contains("absent"), "{log}");
-    // Deleting the own user closes the connection after the reply.
+    // Deleting the connection's own user closes the connection after the reply.
     assert_eq!(client.call("ACL DELUSER a absent"), ":1|");
     client.is_closed();
 }
@@ -239,7 +240,7 @@ fn namespaces() {
         ("NAMESPACE DROP secrets", denied),
         ("FLUSHDB", "+OK|"),
     ]);
-    // The commands behind a queued SELECT run in the namespace that it chooses.
+    // Commands after a queued `SELECT` run in the namespace that it selects.
     user.script(&[
         ("MULTI", "+OK|"),
         ("SELECT users", "+QUEUED|"),
@@ -281,7 +282,7 @@ fn transactions_and_scripts_obey_the_rights_of_the_user() {
     };
     assert_eq!(eval("return redis.call('GET', KEYS[1])", &["a:1"]), "$1|x|");
     assert_eq!(eval("return 1", &["b:1"]), NO_KEY);
-    // Keys that the script does not name, commands, and lists of keys.
+    // The rules also apply to undeclared keys, to commands, and to key listings.
     let error = eval("return redis.call('GET', 'b:1')", &[]);
     assert!(error.starts_with("-NOPERM ACL failure in script: No permissions to access a key"), "{error}");
     let error = eval("return redis.pcall('INCR', 'a:3')", &[]);
@@ -309,7 +310,7 @@ fn subscriptions_end_with_the_right_to_them() {
     two.is_closed();
     assert_eq!(admin.call("PUBLISH a:1 hi"), ":1|");
     assert_eq!(one.reply(), "*3|$7|message|$3|a:1|$2|hi|");
-    // A client that waits is closed, too, when its user is deleted.
+    // A blocked client is also disconnected when its user is deleted.
     three.send(&encode(&[b"BLPOP", b"list", b"0"]));
     while !admin.call("CLIENT LIST").contains(" flags=b ") {}
     assert_eq!(admin.call("ACL DELUSER u"), ":1|");

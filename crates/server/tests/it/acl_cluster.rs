@@ -1,4 +1,4 @@
-//! Users of a cluster: changes at one node count at all.
+//! Users of a cluster: changes on one node apply to all nodes.
 
 use crate::acl::Reads;
 use crate::client::{Client, Running, encode, start_in, start_on};
@@ -37,7 +37,7 @@ fn a_right_revoked_at_one_node_bites_at_all() {
     for user in &mut users {
         soon(user, "AUTH u p", "+OK|");
         user.script(&[("GET a1", "$1|x|"), ("GET b1", "-NOPERM No permissions to access a key|")]);
-        // The script may run at another node, which is told the rules.
+        // The script may run on another node, which receives the rules with it.
         user.send(&encode(&[b"EVAL", b"return redis.pcall('GET', 'b1')", b"1", b"a1"]));
         let reply = user.reply();
         assert!(
@@ -113,7 +113,7 @@ fn the_users_of_a_node_move_into_the_cluster_that_it_founds() {
     wait_for_leaders(&first);
     let first = start_on(first, Arc::clone(&folder), |_| {});
     let second = start_on(Node::open(second).unwrap(), folder, |_| {});
-    // Whenever the second node has the map, it has the users with it.
+    // The second node receives the users together with the cluster map.
     let mut client = second.connect();
     let begun = now();
     loop {

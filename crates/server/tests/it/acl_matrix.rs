@@ -14,7 +14,7 @@ fn commands() -> impl Iterator<Item = &'static CommandSpec> {
 fn call(spec: &CommandSpec, key: &str) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = spec.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
     let count = spec.arity.unsigned_abs() as usize;
-    // Enough for keys at any place, and their number.
+    // Pad with keys up to the command's arity, so that every key position is filled.
     while words.len() < count {
         words.push(key.as_bytes().to_vec());
     }
@@ -49,7 +49,7 @@ fn call_on(spec: &CommandSpec, key: &str) -> Option<Vec<Vec<u8>>> {
     if has_keys(&words) {
         return Some(words);
     }
-    // One key behind the number of keys.
+    // A key count of 1, followed by the key.
     let counted = |at: usize| {
         let mut words = words.clone();
         *words.get_mut(at)? = b"1".to_vec();
@@ -60,11 +60,12 @@ fn call_on(spec: &CommandSpec, key: &str) -> Option<Vec<Vec<u8>>> {
     (1..4).find_map(counted)
 }
 
-/// The ways on which a command can come.
+/// The paths by which a command can reach the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Door {
     Resp,
-    /// In the midst of reads that the user may make, if it may make any: those have a way of their own.
+    /// In a pipeline between reads that the user may run, if there are any, because such reads take a fast
+    /// path.
     Pipeline,
     Cluster,
     Transaction,
@@ -75,7 +76,7 @@ enum Door {
 const DOORS: [Door; 6] =
     [Door::Resp, Door::Pipeline, Door::Cluster, Door::Transaction, Door::Script, Door::Http];
 
-/// A user at one of the doors.
+/// A user who sends commands by one of the paths.
 struct Visitor<'s> {
     door: Door,
     server: &'s Running,
@@ -90,7 +91,7 @@ impl Visitor<'_> {
         Visitor { door, server, client, name }
     }
 
-    /// What the user is told.
+    /// Sends a command and returns the reply that the user sees.
     fn send(&mut self, words: &[Vec<u8>]) -> String {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let client = &mut self.client;
@@ -146,7 +147,8 @@ fn base64(text: &str) -> String {
     text.as_bytes().chunks(3).map(digits).collect()
 }
 
-/// Each kind of rule at each door, for all commands. What a door does not take at all is refused for that reason.
+/// Tests each kind of rule on each path, for all commands. A command that a path does not support at all is
+/// rejected for that reason instead.
 #[test]
 fn no_door_is_open_for_what_a_user_may_not_do() {
     let server =
@@ -181,7 +183,7 @@ fn no_door_is_open_for_what_a_user_may_not_do() {
         }
         assert!(tried > 130, "{door:?}: only {tried} commands with keys");
 
-        // A script there is refused itself.
+        // In a namespace that the user may not use, a script is itself denied.
         let (mut tried, mut elsewhere) = (0, Visitor::new(door, &server, "elsewhere"));
         for spec in commands().filter(|spec| matches!(spec.run, Run::Data(_) | Run::Keyspace(_))) {
             let reply = elsewhere.send(&call(spec, "0"));
@@ -192,7 +194,7 @@ fn no_door_is_open_for_what_a_user_may_not_do() {
     }
 }
 
-/// Routes that concern no keys, or tell only of those that the user may know.
+/// Routes that involve no keys, or report only keys that the user may see.
 const WITHOUT_KEYS: [&str; 23] = [
     "/healthz",
     "/metrics",
@@ -219,7 +221,7 @@ const WITHOUT_KEYS: [&str; 23] = [
     "/v1/status/history",
 ];
 
-/// What a user is told who may do everything, but not with this key or in this namespace.
+/// Checks the responses to a user who may run all commands, but not on this key or in this namespace.
 #[test]
 fn no_route_leads_to_keys_and_namespaces_that_a_user_may_not_use() {
     let server = start();
@@ -277,10 +279,10 @@ fn request(server: &Running, user: &str, path: &str, method: &str) -> (u16, Stri
 fn a_user_without_rights_uses_no_route() {
     let server = start();
     assert_eq!(server.connect().call("ACL SETUSER u on >p"), "+OK|");
-    // Routes that tell nothing about data or the cluster.
+    // Routes that reveal nothing about data or the cluster.
     let open = ["/healthz", "/readyz", "/v1/openapi.json", "/v1/commands"];
     let mut tried = 0;
-    // A login is for those who have no rights yet, and tells a user who it is.
+    // Skip the login route: it serves users who have no permissions yet, and reports a user's own identity.
     for (path, method) in routes(&server).into_iter().filter(|(path, _)| path != "/v1/session") {
         let (status, line, text) = request(&server, "u", &path, &method);
         let wanted = if open.contains(&path.as_str()) { 200 } else { 403 };

@@ -1,4 +1,5 @@
-//! What users learn beside the replies to their own keys, and what administrators learn of them.
+//! The information that users can see besides their own keys, and the information that administrators get
+//! about users.
 
 use crate::client::{Client, Running, encode, start, start_with};
 use crate::http::ask;
@@ -53,7 +54,7 @@ fn written_keys_are_told_to_those_who_may_read_them() {
         ("SET mine:here 1", "+OK|"),
     ]);
     assert_eq!(user.reply(), ">2|$10|invalidate|*1|$9|mine:here|");
-    // The change counts for a connection that only listens.
+    // The change also applies to a connection that only receives messages.
     admin.script(&[
         ("ACL SETUSER u resetkeys ~other", "+OK|"),
         ("SET mine:2 1", "+OK|"),
@@ -88,7 +89,7 @@ fn administrators_find_refusals_in_scripts_logins_and_checkpoints() {
         let (head, _) = http.response();
         assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");
     }
-    // The password counts no more, although the connection remembers it.
+    // The old password is rejected, although the connection has cached its login.
     assert_eq!(admin.call("ACL SETUSER u resetpass >other"), "+OK|");
     http.send(b"GET /v1/status HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic dTpw\r\n\r\n");
     assert!(http.response().0.starts_with("HTTP/1.1 401"));

@@ -100,7 +100,7 @@ fn who_watches_sees_commands_and_no_passwords() {
 fn what_the_server_tells_of_itself() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
-    // `MEMORY DOCTOR` looks at the whole process, which has the servers of other tests, too.
+    // `MEMORY DOCTOR` measures the whole process, which also contains the servers of other tests.
     settings.memory_bytes = 4 << 30;
     let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
     let mut client = server.connect();
@@ -151,7 +151,7 @@ fn what_takes_long_is_noted_if_that_is_wanted() {
 
 #[test]
 fn what_counts_as_slow_can_be_changed() {
-    // Its settings were fixed, and tools that look for slow commands for a while got an error.
+    // Regression: the slow log's settings were immutable, so tools that change them temporarily got an error.
     let server = start();
     let mut client = server.connect();
     client.script(&[

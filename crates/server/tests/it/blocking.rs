@@ -80,7 +80,7 @@ fn first_come_first_served() {
     assert_eq!(pusher.call("RPUSH k 1 2"), ":2|");
     assert_eq!([clients[0].reply(), clients[1].reply()], ["*2|$1|k|$1|1|", "*2|$1|k|$1|2|"]);
     until_blocked(&server, 1);
-    // One that comes later does not overtake.
+    // A client that arrives later does not overtake the others.
     ask(&mut clients[0], "BRPOP k 0");
     until_blocked(&server, 2);
     assert_eq!(pusher.call("RPUSH k 3 4 5"), ":3|");
@@ -96,7 +96,7 @@ fn each_client_gets_what_was_pushed_when_it_was_first() {
     let mut pusher = server.connect();
     for round in 0..20 {
         let mut clients: [Client; 4] = waiting(&server, "BRPOP k 0");
-        // One behind the other in one input buffer, and each by itself.
+        // Pushes in one input buffer, and pushes sent separately.
         pusher.send(b"RPUSH k 1\r\nRPUSH k 2\r\n");
         assert_eq!([pusher.reply(), pusher.reply()], [":1|", ":1|"], "round {round}");
         assert_eq!([pusher.call("RPUSH k 3"), pusher.call("RPUSH k 4 5")], [":1|", ":2|"]);
@@ -218,7 +218,7 @@ fn a_key_of_another_type_is_waited_for_still() {
     ask(&mut set, "BZPOPMAX k 0");
     until_blocked(&server, 2);
     let mut writer = server.connect();
-    // The client that waits for a list holds up no other.
+    // The client that is blocked on a list does not hold up the others.
     assert_eq!(writer.call("ZADD k 1 a 2 b"), ":2|");
     assert_eq!(set.reply(), "*3|$1|k|$1|b|$1|2|");
     assert_eq!(writer.call("RPUSH other x"), ":1|");

@@ -13,7 +13,7 @@ fn ask(client: &mut Client, words: &str) {
     client.send(&encode(&words.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
 }
 
-/// Adds a job, once, however often it has to be tried.
+/// Pushes a job exactly once, however many attempts that takes.
 fn push(client: &mut Client, queue: &str, job: &str) {
     loop {
         assert_eq!(client.call(&format!("CLIENT REQUESTID {job}")), "+OK|");
@@ -41,7 +41,7 @@ fn work(mut client: Client, queues: &str, done: &AtomicUsize) -> Vec<String> {
 #[test]
 fn clients_wait_at_any_node_and_lose_no_job_when_a_node_stops() {
     let mut cluster = Cluster::new();
-    // Keys in several shards, each written at another node than the one where the client waits.
+    // Keys in several shards, each written on a different node from the one where the client waits.
     for number in 0..9 {
         let mut waiter = cluster.connect(number % 3);
         ask(&mut waiter, &format!("BLPOP none k{number} k{} 0", number + 1));
@@ -98,7 +98,7 @@ fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
     }
     let count_consumers = |admin: &mut Client| admin.call("CLIENT LIST").matches("cmd=brpop").count();
     while count_consumers(&mut admin) < queues.len() {}
-    // This times out after the period in which a new command is still answered on a closed connection.
+    // This times out after the grace period in which a new command still gets a reply on a closed connection.
     admin.call("WAIT 3 300");
     drop(consumers);
     cluster.start(1);
@@ -108,7 +108,7 @@ fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
     }
 }
 
-/// Does what a worker does beside its jobs until it is told to stop: a heartbeat, and some reads.
+/// Simulates a worker's background activity, a heartbeat and some reads, until `stop` is set.
 fn beat(mut client: Client, worker: usize, stop: &AtomicBool, done: &AtomicUsize) {
     for beat in 1.. {
         assert_eq!(client.call(&format!("HINCRBY worker:{worker} beats 1")), format!(":{beat}|"));
@@ -156,8 +156,9 @@ fn plain_writes_at_other_nodes_have_an_outcome_when_a_node_stops() {
     });
 }
 
-// Memory that was reserved for the replies of other nodes stayed so until the connection's next command. A few clients that had read many keys soon after the
-// start, and then were idle or waited, held up the reads of all others.
+// Regression: memory reserved for replies from other nodes stayed reserved until the connection's next
+// command. A few clients that read many keys soon after startup, and then were idle or blocked, held up the
+// reads of all others.
 #[test]
 fn a_client_that_is_idle_or_waits_keeps_no_memory_for_replies() {
     let cluster = Cluster::new();
@@ -177,7 +178,8 @@ fn a_client_that_is_idle_or_waits_keeps_no_memory_for_replies() {
     assert_eq!(holders(), 0);
 }
 
-/// A retry waited its turn, or for a leader, and then timed out with nil although its first attempt had popped a job.
+/// Regression: a retry waited for its turn or for a leader, and then timed out with nil although its first
+/// attempt had popped a job.
 #[test]
 fn the_retry_of_a_blocking_pop_never_reports_that_it_took_nothing() {
     let mut cluster = Cluster::new();

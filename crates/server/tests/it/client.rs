@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// No test waits this long; it ends one that would wait for ever.
+/// A timeout that no passing test reaches. It ends a test that would otherwise hang.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running server.
@@ -35,7 +35,7 @@ pub(crate) fn start_with(change: impl FnOnce(&mut ServerSettings)) -> Running {
     start_in(Arc::new(tempfile::tempdir().unwrap()), change)
 }
 
-/// Starts a server in a folder, which may already contain data.
+/// Starts a server in a directory, which may already contain data.
 pub(crate) fn start_in(folder: Arc<TempDir>, change: impl FnOnce(&mut ServerSettings)) -> Running {
     let node = Node::open(NodeSettings::new(folder.path().join("data"))).unwrap();
     start_on(node, folder, change)

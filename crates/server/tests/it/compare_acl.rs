@@ -11,7 +11,7 @@ const STRICTER: [&str; 4] = ["randomkey", "flushdb", "flushall", "cluster|getkey
 
 const KEYS: [&str; 8] = ["a", "b", "app:1", "app:2", "ro:1", "w:1", "x?", "{a}:1"];
 
-/// Words that stand between keys.
+/// Arguments that appear between keys.
 const WORDS: [&str; 14] = [
     "1", "2", "GET", "STORE", "BY", "LIMIT", "COUNT", "EX", "KEYS", "INCRBY", "SET", "LEFT", "news:1",
     "REPLACE",
@@ -38,7 +38,8 @@ fn rule(dice: &mut fastrand::Rng, names: &[String]) -> String {
     }
 }
 
-/// What a reply of `ACL DRYRUN` says, without the sentence around it: later releases name the user.
+/// Extracts the verdict from a reply of `ACL DRYRUN`, without the surrounding sentence, in which later Redis
+/// releases name the user.
 fn verdict(reply: &str) -> String {
     let quoted = reply.split('\'').nth(1).unwrap_or_default();
     match reply {
@@ -93,11 +94,12 @@ fn users_may_do_what_they_may_in_a_real_redis() {
                     words.extend((0..dice.usize(..4)).map(|_| WORDS[dice.usize(..WORDS.len())]));
                 }
                 let (our, their) = (verdict(&call(&mut ours, &words)), verdict(&call(&mut theirs, &words)));
-                // Some commands have got more arguments since.
+                // Some commands accept more arguments than they did in this Redis release.
                 if their.starts_with("-ERR wrong number") {
                     continue;
                 }
-                // Redis checks no key of a command whose keys it can't find, such as one with a wrong number of them.
+                // Redis checks no keys if it cannot locate them in a command, for example when the key count
+                // is wrong.
                 let keys = [&["COMMAND", "GETKEYS"], &words[3..]].concat();
                 if our.starts_with("key")
                     && their == "yes"

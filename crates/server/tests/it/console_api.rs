@@ -1,4 +1,4 @@
-//! What the web console asks for: status, history, folders, sessions, slow commands, clients.
+//! The API that the web console uses: status, history, folders, sessions, slow commands and clients.
 
 use crate::client::{Running, encode, start_with};
 use crate::http::ask;
@@ -156,7 +156,7 @@ fn a_session_stands_for_a_password_and_one_for_reading_changes_nothing() {
         let mut words: Vec<&str> = spec.name.split('|').collect();
         words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
         let wanted = if spec.flags.has(Flags::READONLY) { 200 } else { 403 };
-        // Blocking reads end at once, and scripts for reading have nothing to do.
+        // Skip read-only commands that may block.
         if spec.flags.has(Flags::READONLY) && spec.flags.has(Flags::BLOCKING) {
             continue;
         }
@@ -173,7 +173,8 @@ fn a_session_stands_for_a_password_and_one_for_reading_changes_nothing() {
     assert_eq!(get(&server, "/v1/status", &read).0, 401, "the password was changed");
 }
 
-// Regression: on a server without a password a token that is over was taken for a password, and any password fits there.
+// Regression: on a server without a password, an expired token was treated as a password, and any password is
+// accepted there.
 #[test]
 fn without_a_password_a_token_for_reading_binds_too() {
     let server = start_with(|_| {});
@@ -228,7 +229,7 @@ fn slow_commands_and_clients_are_listed_and_clients_disconnected() {
     assert_eq!([api.status("DELETE /v1/clients/999"), api.status("DELETE /v1/clients/x")], [404, 404]);
     assert_eq!(api.status("DELETE /v1/clients/1?node=n7"), 404);
     assert_eq!([api.status("GET /v1/slowlog?limit=0"), api.status("GET /v1/clients?limit=x")], [400, 400]);
-    // What a program logs is tested with the program.
+    // The contents of the log are tested with the program that writes them.
     assert_eq!(api.ask("GET /v1/log?limit=7", "", b"").json(), json!({ "lines": [] }));
     assert_eq!([api.status("GET /v1/log?limit=0"), api.status("GET /v1/log?node=n7")], [400, 404]);
     let list = api.ask("GET /v1/commands", "", b"");
@@ -239,7 +240,7 @@ fn slow_commands_and_clients_are_listed_and_clients_disconnected() {
     assert!(set["syntax"].as_str().unwrap().starts_with("SET key value [") && set["readonly"] == false);
 }
 
-/// Such a request was answered with OK and QUEUED, and its commands were forgotten.
+/// Regression: such a request got `OK` and `QUEUED`, and its commands were discarded.
 #[test]
 fn a_request_that_ends_within_a_transaction_is_refused_whole() {
     let server = start_with(|_| {});

@@ -19,7 +19,7 @@ fn last_reply(server: &Running, commands: &Value) -> Value {
     body["replies"].as_array().unwrap().last().unwrap().clone()
 }
 
-/// The HTTP route ran data commands in a new session, which did not have the request id.
+/// Regression: the HTTP route ran data commands in a new session, which did not have the request id.
 #[test]
 fn a_request_id_prevents_a_second_execution_over_http() {
     let (standalone, cluster) = (start(), Cluster::new());
@@ -41,7 +41,8 @@ fn a_request_id_prevents_a_second_execution_over_http() {
     }
 }
 
-/// Only RESP connections assigned automatic keys, so over HTTP the outcome was unknown and the element lost.
+/// Regression: only RESP connections assigned automatic idempotency keys, so over HTTP the outcome was
+/// unknown and the element was lost.
 #[test]
 fn pops_and_scripts_over_http_get_their_reply_when_a_leader_stops() {
     let mut cluster = Cluster::new();

@@ -219,7 +219,7 @@ fn a_script_may_read_all_keys() {
         ("DEL key", ":1|"),
         ("SET new 1", "+OK|"),
     ]);
-    // In a transaction it can't follow writes that are not applied yet.
+    // In a transaction the script cannot follow writes that have not been applied yet.
     client.script(&[("MULTI", "+OK|")]);
     assert_eq!(eval(&mut client, "return redis.call('DBSIZE')", &["0"]), "+QUEUED|");
     client.script(&[("SET more 1", "+QUEUED|"), ("EXEC", "*2|:1|+OK|")]);

@@ -14,8 +14,8 @@ fn status(server: &Running, line: &str, headers: &str) -> u16 {
     ask(server, line, headers, b"").0
 }
 
-// Regression: a browser adds the password to the form of a foreign page, which could so drain a
-// node or take a backup.
+// Regression: a browser adds the password to a form of a foreign page, which could therefore drain a node or
+// take a backup.
 #[test]
 fn no_route_does_anything_for_a_foreign_page() {
     let document = Api::new().document;

@@ -90,7 +90,7 @@ fn the_reason_reaches_a_client_that_sends_all_of_a_value_that_is_too_long() {
     assert!(refused.contains("is over the limit of 1048576 (max_value"), "{refused}");
 }
 
-/// Regression: server and client both wrote and did not read, and waited for each other for ever.
+/// Regression: server and client both wrote without reading, and deadlocked.
 #[test]
 fn a_pipeline_may_be_written_before_the_first_reply_is_read() {
     let server = start();

@@ -5,7 +5,7 @@ use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use std::sync::Arc;
 
-/// A server whose node has so little memory that a whole reply may have 8 MiB.
+/// Starts a server with so little memory that an unpaged reply is limited to 8 MiB.
 fn start_small() -> Running {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
@@ -17,7 +17,7 @@ fn send(client: &mut Client, words: &[String]) {
     client.send(&encode(&words.iter().map(String::as_bytes).collect::<Vec<_>>()));
 }
 
-/// Adds elements, a hundred at once; `words` makes the words of one.
+/// Adds elements in batches of 100. `words` returns the arguments for one element.
 fn fill(client: &mut Client, command: &str, count: usize, words: impl Fn(usize) -> Vec<String>) {
     for from in (0..count).step_by(100) {
         let mut all: Vec<String> = command.split(' ').map(str::to_owned).collect();
@@ -27,7 +27,7 @@ fn fill(client: &mut Client, command: &str, count: usize, words: impl Fn(usize) 
     }
 }
 
-/// More elements than a command looks at on a network thread.
+/// More elements than a command processes on a network thread.
 const MANY: usize = 5_000;
 
 #[test]
@@ -35,7 +35,7 @@ fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
     let server = start_small();
     let mut client = server.connect();
     let long = "n".repeat(300);
-    // Some names are so long that keys have only their beginning, which many have in common.
+    // Some names are so long that their storage keys contain only a prefix, which many of them share.
     let name = |at: usize| {
         if at.is_multiple_of(7) { format!("{long}{}", at * 7_919 % MANY) } else { format!("m{at}") }
     };
@@ -48,7 +48,7 @@ fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
         client.send(&encode(&[b"XADD", b"stream", format!("{at}-1").as_bytes(), b"field", b"value"]));
     }
     (0..MANY).for_each(|_| assert!(client.reply().starts_with('$')));
-    // Of these fields half are due at once, and stay stored until a write removes them.
+    // Half of these fields expire immediately, and remain stored until a write removes them.
     fill(&mut client, "HSET due", MANY, |at| vec![format!("f{at}"), at.to_string()]);
     for from in (0..MANY / 2).step_by(250) {
         let mut words: Vec<String> = "HPEXPIRE due 1 FIELDS 250".split(' ').map(str::to_owned).collect();
@@ -82,7 +82,7 @@ fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
         client.call(protocol);
         for command in commands {
             let paged = client.call(command);
-            // In a transaction it is read as a whole.
+            // In a transaction the reply is read in one piece.
             assert_eq!([client.call("MULTI"), client.call(command)], ["+OK|", "+QUEUED|"]);
             let whole = client.call("EXEC");
             assert!(whole.len() > 20_000, "{command}: {whole}");
@@ -90,7 +90,7 @@ fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
         }
     }
     client.call("HELLO 2");
-    // What has another type, and what comes behind a long reply, is answered as ever.
+    // A key of another type, and commands after a long reply, get their usual replies.
     client.send(
         &[encode(&[b"SMEMBERS", b"set"]), encode(&[b"PING"]), encode(&[b"SMEMBERS", b"list"])].concat(),
     );
@@ -99,7 +99,7 @@ fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
     assert!(client.reply().starts_with("-WRONGTYPE"));
 }
 
-/// Elements of a list that has more than all memory of the node.
+/// The number of elements of a list that is larger than the node's memory.
 const LARGE: usize = 4_500;
 const ELEMENT_BYTES: usize = 10_000;
 
@@ -107,7 +107,7 @@ fn element(at: usize) -> String {
     format!("{at:0ELEMENT_BYTES$}")
 }
 
-/// Reads a list of so many elements.
+/// Reads a list of `count` elements.
 fn read_list(client: &mut Client, count: usize) {
     assert_eq!(client.line(), format!("*{count}"));
     read_elements(client, count);
@@ -117,23 +117,24 @@ fn read_elements(client: &mut Client, count: usize) {
     (0..count).for_each(|at| assert!(client.bytes() == element(at).as_bytes(), "element {at}"));
 }
 
-/// Regression: a reply was refused that was longer than a quarter of memory.
+/// Regression: a reply longer than a quarter of the memory setting was refused.
 #[test]
 fn a_reply_may_be_larger_than_memory_and_unread_ones_stop_no_other_client() {
     let server = start_small();
     let mut writer = server.connect();
     fill(&mut writer, "RPUSH list", LARGE, |at| vec![element(at)]);
-    // Of these, 900 are over the limit for one reply.
+    // 900 of these elements exceed the limit for an unpaged reply.
     fill(&mut writer, "ZADD sorted", 900, |at| vec![at.to_string(), element(at)]);
     for command in ["ZRANGE sorted 0 -1", "LRANGE list 0 899", "ZRANGEBYSCORE sorted 0 +inf"] {
         send(&mut writer, &command.split(' ').map(str::to_owned).collect::<Vec<_>>());
         read_list(&mut writer, 900);
     }
     let range = encode(&[b"LRANGE", b"list", b"0", b"-1"]);
-    // As many as would take all memory of clients several times over, if each held what the limit of one reply was.
+    // Enough clients to exceed the client memory limit several times if each held an unpaged reply of the
+    // maximum size.
     let mut stalled: Vec<Client> = (0..8).map(|_| server.connect()).collect();
     stalled.iter_mut().for_each(|client| client.send(&range));
-    // Each has begun, so that it is of the state before the writes that follow.
+    // Wait until each reply has started, so that it reflects the state before the following writes.
     stalled.iter_mut().for_each(|client| assert_eq!(client.line(), format!("*{LARGE}")));
     let mut reader = server.connect();
     reader.send(&range);
@@ -167,7 +168,8 @@ fn any_node_of_a_cluster_sends_what_is_too_long_for_one_message() {
         assert_eq!(client.reply(), format!(":{OVER_THE_LIMIT}|"));
         read_list(&mut client, OVER_THE_LIMIT);
         assert_eq!(client.reply(), "$-1|");
-        // The write behind it is executed by then, so it can't be read any more as it was before.
+        // The following write has already been executed by then, so the read cannot be repeated on the
+        // earlier state.
         client.send(&[range.clone(), encode(&[b"RPUSH", b"other", b"x"])].concat());
         let refused = client.reply();
         assert!(refused.starts_with("-ERR") && refused.contains("(a quarter of memory)"), "{refused}");

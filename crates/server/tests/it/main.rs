@@ -1,4 +1,4 @@
-//! The server over real sockets, each on a node in a folder of its own.
+//! Tests of the server over real sockets. Each server runs on a node in its own directory.
 #![expect(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod acl;

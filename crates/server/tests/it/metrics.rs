@@ -83,7 +83,7 @@ fn every_name_is_documented_and_former_ones_can_be_left_out() {
         plain.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "a name comes twice");
     for name in &names {
-        // Former counters stand there without the suffix.
+        // Deprecated counters are listed without the suffix.
         let known = [*name, name.trim_end_matches("_total")];
         assert!(
             known.iter().any(|name| page.contains(&format!("| `{name}` |"))),

@@ -97,14 +97,14 @@ fn consistency_says_what_is_in_force() {
     assert!(client.call("CONSISTENCY").starts_with("%2|"));
 }
 
-/// Whether a reply refuses a write to the full namespace `users`, and names what takes the space.
+/// Returns whether a reply rejects a write to the full namespace `users` and reports what is using the space.
 fn is_full(reply: &str) -> bool {
     let reason = reply.strip_prefix("-OOM the namespace users has reached its max-size of 4MiB: ");
     reason
         .is_some_and(|reason| reason.contains(" MiB") && reason.ends_with("delete keys, or raise the limit|"))
 }
 
-/// Writes values of 256 KiB into the selected namespace until it takes no more; returns how many it has taken.
+/// Writes values of 256 KiB to the selected namespace until it is full. Returns how many were accepted.
 fn fill(client: &mut Client) -> usize {
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(256 << 10).collect();
     let is_taken = |key: &usize| {
@@ -141,7 +141,7 @@ fn a_full_namespace_takes_deletes_and_disturbs_no_other() {
     let put = |name: &str| ask(&server, &format!("PUT /v1/ns/{name}/keys/k"), "", b"v").0;
     assert_eq!((put("users"), put("0")), (507, 200));
     assert_eq!(server.connect().call("SET k v"), "+OK|");
-    // What is deleted makes room without a restart, and without writes that would have the tables compacted.
+    // Deleting keys frees space without a restart, and without further writes that would trigger compaction.
     for key in 0..taken {
         assert_eq!(client.call(&format!("DEL {key}")), ":1|");
     }
@@ -160,7 +160,7 @@ fn a_cluster_holds_the_limit_at_every_node() {
         let mut client = cluster.connect(at);
         while client.call("SELECT users") != "+OK|" {}
         let taken = fill(&mut client);
-        // Their shards have leaders at all nodes, each of which knows at once what the others write.
+        // The shards have leaders on all nodes, and each node learns immediately of the others' writes.
         assert!(taken <= 20, "{taken} values of 256 KiB");
         // The first node has written these keys.
         assert_eq!(client.call(&format!("DEL {at}")), ":1|");

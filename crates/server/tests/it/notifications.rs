@@ -163,7 +163,8 @@ fn fields_that_expire_are_told_of_once() {
     client.script(&[("REAP h", ":0|"), ("HLEN h", ":1|"), ("HGETALL h", "*2|$1|b|$1|2|")]);
 }
 
-/// Regression: the end of a hash with its last field was told as `expired`, which in Redis means the key's own time to live.
+/// Regression: a hash whose last field expired was reported as `expired`, which in Redis refers to the key's
+/// own time to live.
 #[test]
 fn a_hash_that_ends_with_its_last_field_is_told_as_deleted() {
     let server = start();

@@ -38,7 +38,8 @@ impl Cluster {
         let mut cluster = ClusterSettings::new(format!("n{at}"), listener);
         let named = |(at, peer): (usize, &SocketAddr)| (format!("n{at}"), peer.to_string());
         cluster.bootstrap = Bootstrap::Peers(self.peers.iter().enumerate().map(named).collect());
-        // The first has threads of its own for its clients, the others serve them on one and two that carry the lanes.
+        // The first node has dedicated client threads. The others serve clients on the one or two threads
+        // that carry the lanes.
         cluster.threads = at;
         settings.cluster = Some(cluster);
         loop {

@@ -1,4 +1,4 @@
-//! Shutdown: the received commands are answered, then all connections are closed.
+//! Shutdown: the received commands get their replies, then all connections are closed.
 
 use crate::client::start;
 

@@ -1,4 +1,4 @@
-//! What slow commands waited for, as `/v1/slowlog` tells it.
+//! The wait times of slow commands, as reported by `/v1/slowlog`.
 
 use crate::client::{Running, start_in, start_on, start_with};
 use crate::http::ask;
@@ -26,7 +26,7 @@ fn the_commit_follows_and_listings_and_transactions_are_there() {
     let [get, set] = &newest(&server, 2)[..] else { panic!("two commands") };
     assert!(micros(set, "commit") > 0 && set["command"] == json!(["SET", "a", "1"]), "{set}");
     assert_eq!((micros(get, "commit"), micros(get, "forward")), (0, 0), "{get}");
-    // The first write makes the files of the database. The wait for the commit is no part of the duration.
+    // The first write creates the database's files. The commit wait is not part of the duration.
     let (all, parts) = (set["micros"].as_u64().unwrap(), micros(set, "work") + micros(set, "disk"));
     assert!(all.abs_diff(parts) <= 1, "{set}");
     client.script(&[("KEYS a", "*1|$1|a|"), ("MULTI", "+OK|"), ("INCR a", "+QUEUED|"), ("EXEC", "*1|:2|")]);
@@ -36,7 +36,7 @@ fn the_commit_follows_and_listings_and_transactions_are_there() {
     assert_eq!(commands, ["GET", "INCR", "KEYS"]);
 }
 
-/// The wait for the disk was in no measure of a command.
+/// Regression: the disk wait was not included in any measurement of a command.
 #[test]
 fn a_read_from_the_disk_is_a_part_of_the_command() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
@@ -56,7 +56,7 @@ fn a_read_from_the_disk_is_a_part_of_the_command() {
 fn a_cluster_tells_commits_from_the_time_of_other_nodes() {
     let cluster = Cluster::new();
     let mut entries = Vec::new();
-    // Each shard has one leader, so that of three nodes two forward its commands.
+    // Each shard has one leader, so two of the three nodes forward its commands.
     for at in 0..3 {
         let mut client = cluster.connect(at);
         client.script(&[("CONFIG SET slowlog-log-slower-than 0", "+OK|")]);
@@ -78,20 +78,20 @@ fn a_cluster_tells_commits_from_the_time_of_other_nodes() {
         "kvorum_shards{namespace=\"0\",state=\"rebuilding\"} ",
         "kvorum_replication_lag_entries{namespace=\"0\",node=\"n1\"} ",
     ];
-    // A node looks at the lags of the others once a second.
+    // A node samples the replication lag of the others once per second.
     let metrics = || String::from_utf8(ask(cluster.server(0), "GET /metrics", "", b"").2).unwrap();
     let has_all = |metrics: String| samples.iter().all(|sample| metrics.contains(sample));
     assert!((0..10_000).any(|_| has_all(metrics())), "{}", metrics());
 }
 
-/// Requests over HTTP were slow without a trace of it, and a trace ended at the node.
+/// Regression: slow HTTP requests were not recorded, and their trace ids were dropped at the node.
 #[test]
 fn http_requests_are_told_with_their_trace() {
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
     let server = start_with(|settings| settings.slow_log_micros = 0);
     let parent = format!("traceparent: 00-{TRACE}-00f067aa0ba902b7-01\r\n");
     assert_eq!(ask(&server, "PUT /v1/ns/3/keys/a%20b", &parent, b"value").0, 200);
-    // What is no request on keys is left out: the console asks for the status every other second.
+    // Requests that are not on keys are excluded, because the console polls the status every other second.
     assert_eq!(ask(&server, "GET /v1/status", &parent, b"").0, 200);
     let entry = &newest(&server, 1)[0];
     assert_eq!(entry["command"], json!(["HTTP", "PUT", "/v1/ns/3/keys/a%20b"]));

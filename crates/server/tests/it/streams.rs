@@ -10,7 +10,7 @@ fn ask(client: &mut Client, words: &str) {
     client.send(&encode(&words.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
 }
 
-/// A connection that waits, as the `nth` of the server.
+/// Returns a connection that is blocked on `command`, as the server's `nth` blocked client.
 fn waiting(server: &Running, command: &str, nth: usize) -> Client {
     let mut client = server.connect();
     ask(&mut client, command);
@@ -60,7 +60,7 @@ fn entries_and_groups_in_both_protocols_and_after_a_restart() {
         ("XPENDING s g", "*4|:1|$3|1-1|$3|1-1|*1|*2|$1|c|$1|1|"),
         ("XACK s g 1-1 1-2", ":1|"),
         ("XREVRANGE s + - COUNT 1", "*1|*2|$3|2-0|*2|$1|f|$1|v|"),
-        // There and back, with its group and its time to live.
+        // Move the stream away and back, with its group and its time to live.
         ("MOVE s 1", ":1|"),
         ("SELECT 1", "+OK|"),
         ("MOVE s 0", ":1|"),
@@ -96,7 +96,7 @@ fn all_readers_of_a_stream_get_an_entry_but_one_consumer_of_each_group() {
     until_blocked(&server, 1);
     assert_eq!(writer.call("XADD s 3-0 f v"), "$3|3-0|");
     assert_eq!(second.reply(), read("s", "3-0"));
-    // A consumer that waits is known, though it has got nothing yet.
+    // A blocked consumer is listed although it has received nothing yet.
     let _idle = waiting(&server, "XREADGROUP GROUP g idle BLOCK 0 STREAMS s >", 1);
     assert!(writer.call("XINFO CONSUMERS s g").contains("|idle|"));
 }
@@ -124,7 +124,7 @@ fn a_wait_ends_as_in_redis() {
     assert_eq!(consumer.reply(), gone);
     assert_eq!(client.call("XGROUP CREATE s g $"), "+OK|");
     let mut consumer = waiting(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 1);
-    // A reader without a group waits on.
+    // A reader without a group stays blocked.
     let mut reader = waiting(&server, "XREAD BLOCK 0 STREAMS s $", 2);
     assert_eq!(client.call("DEL s"), ":1|");
     assert_eq!(consumer.reply(), gone);
@@ -164,7 +164,8 @@ fn entries_are_read_once_and_in_order_at_any_node_of_a_cluster() {
         let consumers: Vec<_> = (0..3).map(|at| scope.spawn(move || consume(at))).collect();
         let follower = scope.spawn(follow);
         for number in 0..ENTRIES {
-            // Regression: a transaction at another node than the leader was executed and answered UNKNOWN while clients waited.
+            // Regression: while clients were blocked, a transaction on a node other than the leader was
+            // executed but returned `UNKNOWN`.
             writers[number % 2].script(&[("MULTI", "+OK|"), (&format!("XADD s * f {number}"), "+QUEUED|")]);
             let reply = writers[number % 2].call("EXEC");
             assert!(reply.starts_with("*1|$"), "{reply}");

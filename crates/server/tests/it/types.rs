@@ -48,7 +48,7 @@ fn hashes_and_sets_in_both_protocols_and_after_a_restart() {
 
 #[test]
 fn sort_reads_keys_of_any_slot_on_a_node_alone() {
-    // Patterns without a tag were refused there, too, as if it were a cluster.
+    // Regression: patterns without a hash tag were rejected on a standalone node, as they are in a cluster.
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -184,7 +184,7 @@ fn values_of_a_hash_may_be_longer_than_the_pieces_of_the_output() {
     let (long, longer) = ("l".repeat(200_000), "m".repeat(300_000));
     client.send(&encode(&[b"HSET", b"h", b"a", long.as_bytes(), b"b", longer.as_bytes(), b"c", b""]));
     assert_eq!(client.reply(), ":3|");
-    // Within a transaction a reply is made at once, not page by page.
+    // Within a transaction a reply is built in one piece, not page by page.
     client.script(&[("MULTI", "+OK|"), ("HGETALL h", "+QUEUED|"), ("HLEN h", "+QUEUED|")]);
     let mut told = client.call("EXEC");
     for pair in [format!("$1|a|$200000|{long}|"), format!("$1|b|$300000|{longer}|"), "$1|c|$0||".to_owned()] {
