@@ -1,8 +1,8 @@
 //! Client-facing protocols: RESP, HTTP and metrics.
 //!
-//! [`Server::bind`] binds the addresses; [`Bound::run`] serves a [`Node`](kvorum_node::Node) on
-//! them until it is stopped. A few worker threads, each with a tokio current-thread runtime, share
-//! the connections: input is read, parsed, executed and answered on one thread.
+//! [`Server::bind`] binds the addresses; [`Bound::run`] serves a [`Node`](kvorum_node::Node) on them until it
+//! is stopped. A few worker threads, each with a tokio current-thread runtime, share the connections: a
+//! command is read, parsed, executed and replied to on one thread.
 #![forbid(unsafe_code)]
 #![warn(clippy::indexing_slicing)]
 

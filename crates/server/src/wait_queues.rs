@@ -306,7 +306,7 @@ enum BlockedState {
 /// The reply that a client gets when another client unblocks it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unblock {
-    /// The same reply as on a timeout.
+    /// The reply that a timeout would produce.
     Timeout,
     /// An error.
     Error,

@@ -57,7 +57,7 @@ pub(super) async fn one(
     let conditions = Conditions::of(&head.headers)?;
     let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
     let is_matched = conditions.is_matched(version(known.as_ref()));
-    // A numbered database always exists, so it is recreated if its mode or number of shards differs, unless
+    // A numbered database always exists. If its mode or number of shards differs, try to recreate it, unless
     // `If-Match` shows that the client wants to modify the existing one.
     let stays = |known: &NamespaceInfo| {
         known.id.number().is_none() || !is_other(known) || head.headers.contains_key(IF_MATCH)

@@ -7,7 +7,7 @@ use kvorum_node::Held;
 use std::future::Future;
 use std::time::Duration;
 
-/// What a command waits for, and for how long; `None`: without limit.
+/// The acknowledgements that a command waits for, and its timeout (`None` waits indefinitely).
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
     held: Held,
