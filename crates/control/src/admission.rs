@@ -1,4 +1,5 @@
-//! A node takes part in nothing before the others had the chance to say that its store is in use elsewhere: no vote, no entry of the log, no shard.
+//! The startup check that a store is not in use elsewhere. Until the other nodes have had the chance to
+//! report that it is, a node does not vote, append to the log or serve shards.
 //!
 //! ```text
 //! another folder with this store was registered since ───────────────────────► refused, for good
@@ -7,9 +8,9 @@
 //! the folder is a copy ── most of those who vote have not heard the first one for a while ─► enters
 //! ```
 //!
-//! So a restart costs one question, and a cluster that starts as a whole waits for no node. A copy
-//! may lack what the store acknowledged after the copy was made: it waits long, unless it was made
-//! after a clean shutdown.
+//! A restart therefore costs one round of questions, and a cluster that starts as a whole waits for no node.
+//! A copy may lack writes that the store acknowledged after the copy was made, so it waits for a long time,
+//! unless it was made after a clean shutdown.
 
 use crate::decommission::name_of;
 use crate::detector::HEARTBEAT_EVERY_MICROS;
@@ -23,37 +24,40 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time limit for one answer. A node that is down delays a start by this much.
+/// The timeout for one reply. A node that is down delays startup by this much.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-/// Between two rounds of questions; longer for a copy, which waits for long.
+/// The pause between two rounds of questions. It is longer for a copied directory, which may wait for
+/// minutes.
 const PAUSE: Duration = Duration::from_millis(100);
 const COPY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A node whose heartbeats have come within this time may live.
+/// A node whose last heartbeat is younger than this may still be running.
 const FRESH_MICROS: u64 = 3 * HEARTBEAT_EVERY_MICROS;
 
-/// What is still heard so long after the first question does live: heartbeats that were in flight are through by then.
+/// A node that is still heard this long after the first question is running: heartbeats that were in flight
+/// have been delivered by then.
 const LIVES_AFTER_MICROS: u64 = 1_500_000;
 
-/// The first one must be silent for so long before a copy takes its place: that of a store that had ended in order, and any other.
+/// How long the original must be silent before a copy replaces it: for a copy made after a clean shutdown,
+/// and for any other copy.
 const WHOLE_COPY_AFTER_MICROS: u64 = 10_000_000;
 const COPY_AFTER_MICROS: u64 = 600_000_000;
 
-/// The same, if an operator says that the first one is gone.
+/// How long the original must be silent if an operator has declared it gone.
 const REPLACED_AFTER_MICROS: u64 = 2_000_000;
 
-/// What is asked, and on whose behalf.
+/// The inputs of the startup check that the store is not in use elsewhere.
 pub(super) struct Admission<'a> {
     pub(super) me: StoreId,
-    /// Where this node is reached.
+    /// The peer address of this node.
     pub(super) peer: &'a str,
     pub(super) lives: &'a Lives,
     /// The last durable sequence of the store when it was opened.
     pub(super) synced: u64,
-    /// The map that the store has.
+    /// The cluster map found in the store.
     pub(super) map: &'a Map,
-    /// An operator says that this folder takes the place of the first one.
+    /// Whether an operator has declared that this directory replaces the original.
     pub(super) replaces: bool,
     /// Addresses that the node was started with.
     pub(super) given: &'a [String],
@@ -61,14 +65,14 @@ pub(super) struct Admission<'a> {
     pub(super) clock: &'a Arc<dyn Clock>,
 }
 
-/// What the answers of a round amount to.
+/// The outcome of one round of questions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     Enter,
     Wait(String),
-    /// Another process has the store now.
+    /// Another process is using the store.
     InUse(String),
-    /// Another folder has been registered since.
+    /// Another directory with this store has been registered in the meantime.
     Overtaken,
     /// The node of this name has seen the store with data that it no longer has.
     RolledBack(String),
@@ -80,7 +84,8 @@ pub(super) enum Verdict {
 pub struct RolledBack(pub(super) String);
 
 impl Admission<'_> {
-    /// Asks until it is clear. Answers why the node must not start: any verdict but `Enter` and `Wait`.
+    /// Queries the other nodes until the outcome is certain. The error is the reason why the node must not
+    /// start: any verdict but `Enter` and `Wait`.
     pub(super) async fn ask(&self) -> Result<(), Verdict> {
         let addresses = self.addresses();
         if addresses.is_empty() {
@@ -108,7 +113,7 @@ impl Admission<'_> {
         u64::try_from(self.clock.monotonic().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Where the others are, and where this store was, if it has moved.
+    /// Returns the addresses of the other nodes, and this store's previous address if it has moved.
     fn addresses(&self) -> BTreeSet<String> {
         if !self.map.is_founded() {
             return BTreeSet::new();
@@ -131,7 +136,7 @@ impl Admission<'_> {
         answers
     }
 
-    /// Judges the answers of a round, `waited` microseconds after the first question.
+    /// Evaluates the replies of one round, `waited` microseconds after the first question.
     pub(super) fn judge(&self, answers: &[Usage], waited: u64) -> Verdict {
         if answers.iter().any(|answer| answer.is_overtaken && self.lives.is_recent(answer.epoch)) {
             return Verdict::Overtaken;
@@ -153,8 +158,9 @@ impl Admission<'_> {
         }
     }
 
-    /// The first folder may be started again while no node is reachable that could report it as in
-    /// use. So enough nodes have to deny that it is in use that it can be part of no majority.
+    /// Decides whether a copy may start. The original may be restarted while no node that could report it as
+    /// in use is reachable. So enough nodes must confirm that it is unused that it cannot be part of any
+    /// majority.
     fn judge_copy(&self, answers: &[Usage], waited: u64) -> Verdict {
         let time_limit = match (self.replaces, self.lives.is_whole) {
             (true, _) => REPLACED_AFTER_MICROS,

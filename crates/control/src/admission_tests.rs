@@ -7,7 +7,7 @@ use bytes::Bytes;
 const ME: StoreId = StoreId(1);
 const SECOND: u64 = 1_000_000;
 
-/// Sends nothing: the answers come from the tests.
+/// A transport that sends nothing, because the tests supply the replies.
 struct NoLinks;
 
 impl Links for NoLinks {
@@ -46,7 +46,7 @@ fn says(by: u64, heard: Option<(u64, bool)>) -> Usage {
     Usage { heard, ..Usage::unknown(StoreId(by)) }
 }
 
-/// What a store among three voters does after a while, by these answers.
+/// Returns the verdict for one of three voters, given these replies after `waited` microseconds.
 fn judged(lives: &Lives, answers: &[Usage], waited: u64) -> Verdict {
     let row = |store: u64| {
         let info = NodeInfo { peer: format!("n{store}:1"), ..NodeInfo::default() };
@@ -117,7 +117,7 @@ fn a_copy_waits_for_most_of_the_others_and_for_the_first_folder() {
     );
     let lately = [says(2, Some((9 * SECOND, false))), says(3, None)];
     assert!(matches!(judged(&whole, &lately, 60 * SECOND), Verdict::Wait(_)));
-    // It was made while the store was in use: what was acknowledged afterwards is not in it.
+    // The copy was made while the store was in use, so it lacks the writes acknowledged afterwards.
     assert!(matches!(judged(&lives(true, false), &both, 599 * SECOND), Verdict::Wait(_)));
     assert_eq!(judged(&lives(true, false), &[], 600 * SECOND), Verdict::Enter);
 }

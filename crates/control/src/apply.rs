@@ -1,4 +1,4 @@
-//! How changes act on the map.
+//! Applies changes to the cluster map.
 
 use crate::change::{Applied, Change, Refused};
 use crate::map::{
@@ -20,9 +20,9 @@ fn refuse(why: impl Into<String>) -> Answer {
 }
 
 impl Map {
-    /// Applies one change: it happens as a whole or not at all.
+    /// Applies one change atomically.
     pub fn apply(&mut self, change: &Change) -> Answer {
-        // Behind the first change of an entry the map has a cluster, and no version yet.
+        // After the first change of the founding entry, the map has a cluster id but no version yet.
         let is_founded = self.is_founded() || self.cluster != ClusterId::default();
         if !is_founded && !matches!(change, Change::Found { .. }) {
             return refuse("the cluster is not founded yet");
@@ -108,7 +108,8 @@ impl Map {
         if let Some(row) = self.nodes.get_mut(&store)
             && row.info == (NodeInfo { life: row.info.life, protocol: row.info.protocol, ..info.clone() })
         {
-            // No news: nodes of earlier releases keep neither, and all are to count the same versions of the map.
+            // Not counted as a change: earlier releases store neither field, and all nodes must agree on the
+            // version of the map.
             (row.info.life, row.info.protocol) = (info.life, info.protocol);
             return Ok(Applied::Outdated);
         }
@@ -120,7 +121,7 @@ impl Map {
         }
         check_node(info)?;
         if let Some(row) = self.nodes.get_mut(&store) {
-            // Epochs of a store never fall.
+            // The epoch of a store never decreases.
             let epoch = row.info.epoch.max(info.epoch);
             row.info = NodeInfo { epoch, ..info.clone() };
         } else {
@@ -132,20 +133,21 @@ impl Map {
         Ok(Applied::Done)
     }
 
-    /// What a node says of itself, with its last life if it tells none.
+    /// Returns `info`, filling in the last registered life of the store if `info` has none.
     fn with_life(&self, store: StoreId, info: &NodeInfo) -> NodeInfo {
         let last = self.nodes.get(&store).map(|row| row.info.life).filter(|_| info.life.number == 0);
         NodeInfo { life: last.unwrap_or(info.life), ..info.clone() }
     }
 
-    /// Gives a new node its row and a slot.
+    /// Adds a row for a new node and assigns it a timestamp slot.
     fn enter(&mut self, store: StoreId, info: &NodeInfo) -> Result<(), Refused> {
         check_node(info)?;
         if self.nodes.len() >= NODES_MAX {
             self.forget_one()?;
         }
         let taken: std::collections::BTreeSet<u16> = self.nodes.values().map(|row| row.slot).collect();
-        // Above all that were ever given out, as long as that goes: the slots of those that left rest longest.
+        // Prefer a slot above all assigned ones, so that the slots of removed nodes are reused as late as
+        // possible.
         let above = taken.last().map_or(0, |last| last + 1);
         let slot = if usize::from(above) < NODES_MAX {
             above
@@ -195,7 +197,7 @@ impl Map {
         Ok(Applied::Done)
     }
 
-    /// Whether another node stays.
+    /// Returns whether any node other than `store` stays in the cluster.
     fn has_others(&self, store: StoreId) -> bool {
         self.eligible().any(|(other, _)| other != store)
     }
@@ -298,7 +300,7 @@ impl Map {
         manager: StoreId,
         members: &Members,
     ) -> Answer {
-        // Above all epochs that the members' stores wrote in standalone mode.
+        // The new epoch must exceed all epochs that the members' stores wrote in standalone mode.
         let own = |store: &StoreId| self.nodes.get(store).map_or(Epoch::ZERO, |row| row.info.epoch);
         let floor = members.as_slice().iter().map(own).max().unwrap_or_default();
         let Some(row) = self.shards.get_mut(&shard) else { return Ok(Applied::Outdated) };

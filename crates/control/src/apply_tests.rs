@@ -285,14 +285,15 @@ fn a_numbered_database_is_made_anew_unless_it_may_hold_keys() {
     assert_eq!(map.apply(&anew("0", true)), Ok(Applied::Namespace(21)));
     assert!(map.namespaces[&0].dropped && map.shards.is_empty());
     assert_eq!((map.namespace("0"), map.least_protocol()), (Some(21), 2));
-    // Its first use makes the one shard that it has now.
+    // The first use creates the single shard that the database now has.
     assert_eq!(map.apply(&anew("0", false)), Ok(Applied::Namespace(22)));
     assert_eq!(map.apply(&Change::Activate { id: 22 }), Ok(Applied::Done));
     assert_eq!(map.shards.len(), 1);
     refused(map.apply(&Change::DropNamespace { id: 22 }), "there from the start");
 }
 
-// A node of the release before drops the field from what it passes on. The map must not count a version for it, which that node's own map would not.
+// A node of the previous release drops the field from what it passes on. Setting it must not increase the
+// map's version, because that node's own map would not.
 #[test]
 fn the_version_that_a_node_speaks_is_no_news_of_its_own() {
     let mut map = three();

@@ -1,5 +1,5 @@
-//! How a node gets a cluster map: it founds a cluster alone or with others, joins one that runs, or
-//! continues where it stopped.
+//! How a node obtains a cluster map: it founds a cluster by itself or with others, joins a running one, or
+//! resumes from its stored state.
 //!
 //! ```text
 //! has a log already ─────────────────────────────────────────────────► goes on, whatever it was started with
@@ -11,18 +11,17 @@
 //! Join ── asks one ───► is let in (a row in the map) ────────────────► waits to be called
 //! ```
 //!
-//! Initializing writes the members, with all that they said of themselves, into the log of one
-//! node. From then on that node answers that it is a member, so no second cluster is founded; and
-//! the leader of that log writes the first map from the members. So each step may be the last
-//! before a crash. The cluster's id is a hash of the founders' store ids, which are random: all
-//! founders compute the same one.
+//! Initialization writes the members, with their `NodeInfo`, into the log of one node. From then on that node
+//! replies that it is a member, so no second cluster is founded, and the leader of that log builds the first
+//! map from the members. A crash after any step is therefore safe. The cluster id is a hash of the founders'
+//! random store ids, so all founders compute the same one.
 //!
-//! Three rules make it end. A node accepts calls from every node that answered at an address of its
-//! list, from the first answer on: the log may begin before it has met all the others, and needs
-//! its vote. A node goes by what is on its disk, not by how it was started: one that voted and then
-//! stopped asks its peers again. And the first one is the lowest store id *of those that have not
-//! voted yet*, because openraft begins no log after a vote: a node that voted did so for a log that
-//! has begun elsewhere, or whose disk is gone.
+//! Three rules ensure that the bootstrap terminates. First, a node accepts calls from every node that has
+//! replied at an address on its list, because the log may be initialized, and need its vote, before it has
+//! met all the others. Second, a node acts on the state on its disk, not on how it was started: one that
+//! voted and then stopped asks its peers again. Third, the log is initialized by the lowest store id *among
+//! the nodes that have not voted yet*, because openraft cannot initialize a log after a vote. A node that has
+//! voted did so for a log that was initialized elsewhere, or whose disk is gone.
 
 use super::Inner;
 use crate::change::Change;
@@ -37,30 +36,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One question to one address.
+/// The timeout for one question to one address.
 const ASK: Duration = Duration::from_secs(1);
 
-/// Between two rounds of questions.
+/// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Entering takes a round of the control plane.
+/// The timeout for a join request, which needs a consensus round of the control plane.
 const ASK_JOIN: Duration = Duration::from_secs(12);
 
-/// What a node is started with. It counts only until the node belongs to a cluster.
+/// How a node finds its cluster. Once the node belongs to one, this no longer decides its membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// A new cluster of this node; others may join. It may have data.
+    /// Found a new cluster with only this node, which may have data. Others may join later.
     Alone,
-    /// A new cluster of these nodes, this one among them: names and addresses. It has no data.
+    /// Found a new cluster of these nodes (names and addresses), including this one. The node has no data.
     Peers(Vec<(String, String)>),
-    /// Into the cluster of which this address is a node. It has no data.
+    /// Join the cluster of the node at this address. The joining node has no data.
     Join(String),
-    /// Into the cluster of these addresses, in place of a store that was set aside. It never founds a cluster.
+    /// Join the cluster at these addresses, replacing a store that was set aside. Never founds a cluster.
     Rejoin(Vec<String>),
 }
 
 impl Bootstrap {
-    /// Where other nodes may be.
+    /// Returns the addresses at which other nodes may be found.
     pub(super) fn addresses(&self) -> Vec<String> {
         match self {
             Bootstrap::Alone => Vec::new(),
@@ -71,16 +70,16 @@ impl Bootstrap {
     }
 }
 
-/// What a node knows of its cluster before it has a map.
+/// The bootstrap state of a node that has no map yet.
 #[derive(Debug, Default)]
 pub(super) struct Arrival {
-    /// The log was begun, here or by another node.
+    /// Whether the Raft log has been initialized, by this node or another.
     pub(super) begun: bool,
-    /// The addresses it was started with, sorted.
+    /// The peer addresses that the node was started with, sorted.
     pub(super) peers: Vec<String>,
-    /// The nodes that may call, and their addresses.
+    /// The nodes whose calls are accepted, and their addresses.
     pub(super) known: BTreeMap<StoreId, String>,
-    /// The cluster that let this node in.
+    /// The cluster that has admitted this node.
     pub(super) joined: Option<Joined>,
 }
 
@@ -89,7 +88,7 @@ impl Arrival {
         self.known.contains_key(&store)
     }
 
-    /// Learns of nodes; another store at an address that is known has the place of the one before.
+    /// Records nodes. A new store at a known address replaces the previous one.
     pub(super) fn meet(&mut self, nodes: &[(StoreId, String)]) {
         for (store, address) in nodes {
             self.known.retain(|_, known| known != address);
@@ -98,7 +97,7 @@ impl Arrival {
     }
 }
 
-/// On the disk of a node that was let in and has no map yet.
+/// The record persisted by a node that has been admitted but has no map yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Joined {
     pub(super) cluster: ClusterId,
@@ -106,7 +105,7 @@ pub(super) struct Joined {
 }
 
 impl Inner {
-    /// Brings this node to a map, however long it takes; ends when there is one, or when there will never be.
+    /// Runs the bootstrap without a timeout. Returns when the node has a map, or when it can never get one.
     pub(super) async fn arrive(self: Arc<Inner>, bootstrap: Bootstrap) {
         let (begun, joined) = {
             let arrival = self.arrival.lock();
@@ -147,7 +146,7 @@ impl Inner {
         }
     }
 
-    /// Begins the log, unless it has begun.
+    /// Initializes the Raft log, unless it is initialized already.
     async fn begin(&self, members: BTreeMap<u64, NodeInfo>) {
         self.arrival.lock().begun = true;
         if let Err(error) = self.raft.initialize(members).await
@@ -160,7 +159,7 @@ impl Inner {
         }
     }
 
-    /// Asks all peers, again and again, until this node belongs to a cluster.
+    /// Polls all peers until this node belongs to a cluster.
     async fn meet(self: &Arc<Inner>, peers: &[(String, String)]) {
         let mine =
             |(name, address): &&(String, String)| *name == self.info.name || *address == self.info.peer;
@@ -188,8 +187,8 @@ impl Inner {
             for (address, asking) in asked {
                 answers.push((address, asking.await.ok().flatten()));
             }
-            // Every node on the list may call, also if it has begun the log before this node knew
-            // all the others.
+            // Accept calls from every listed node, because one may initialize the log before this node has
+            // met all the others.
             let found = answers
                 .iter()
                 .filter_map(|(address, answer)| Some((answer.as_ref()?.store, address.clone())));
@@ -198,7 +197,7 @@ impl Inner {
             match judge(&listed, &answers) {
                 Round::Wait(why) => self.wait_for(&why),
                 Round::Join(members) => {
-                    // Another one each time: a node that can't admit others now may be cut off from
+                    // Rotate through the members: a node that cannot admit others now may be cut off from
                     // those that can.
                     let address = members.get(round % members.len().max(1));
                     if let Some(address) = address
@@ -221,7 +220,7 @@ impl Inner {
         std::future::pending::<()>().await;
     }
 
-    /// Asks nodes of a running cluster, one after the other, until this one is in.
+    /// Sends join requests to the nodes of a running cluster in turn, until this node is admitted.
     async fn join(&self, addresses: &[String]) {
         for address in addresses.iter().cycle() {
             if self.has_begun() {
@@ -234,7 +233,7 @@ impl Inner {
         }
     }
 
-    /// Asks a node of a running cluster to be let in. False if it never will be.
+    /// Sends a join request to a node of a running cluster. Returns `false` if the refusal is permanent.
     async fn ask_to_join(&self, address: &str) -> bool {
         let cluster = self.arrival.lock().joined.as_ref().map(|joined| joined.cluster);
         let (info, replaces) = (self.info.clone(), self.replaces);
@@ -265,14 +264,14 @@ impl Inner {
         self.log_tree.write_synced(&batch).await
     }
 
-    /// Listens to the nodes of the cluster that let this one in.
+    /// Starts accepting calls from the nodes of the cluster that has admitted this one.
     fn enter(&self, joined: &Joined) {
         self.know(&joined.nodes);
         self.arrival.lock().joined = Some(joined.clone());
         self.links.set_cluster(joined.cluster, 0);
     }
 
-    /// Listens to these nodes, and keeps sessions with all that it was told of, until there is a map.
+    /// Accepts calls from these nodes. Until there is a map, also keeps sessions open with all known nodes.
     pub(super) fn know(&self, nodes: &[(StoreId, String)]) {
         let known = {
             let mut arrival = self.arrival.lock();
@@ -296,14 +295,14 @@ impl Inner {
         }
     }
 
-    /// Whether the log has begun, here or by a call of another node.
+    /// Returns whether the Raft log has been initialized, locally or by a call from another node.
     fn has_begun(&self) -> bool {
         let mut arrival = self.arrival.lock();
         arrival.begun |= !self.raft_nodes().is_empty();
         arrival.begun
     }
 
-    /// Whether openraft would refuse to begin a log here.
+    /// Returns whether this node has voted, in which case openraft refuses to initialize a log here.
     pub(super) fn has_voted(&self) -> bool {
         self.raft.metrics().borrow().vote != Default::default()
     }
@@ -328,7 +327,7 @@ impl Inner {
         }
     }
 
-    /// What this node says of itself.
+    /// Returns this node's reply to `Question::Hello`.
     pub(super) fn introduce(&self) -> Introduction {
         let (map, begun) = (self.map(), self.has_begun());
         let arrival = self.arrival.lock();
@@ -344,7 +343,8 @@ impl Inner {
         Introduction { store: self.me, info: self.info.clone(), state }
     }
 
-    /// The first changes of a cluster, which happen together: no node ever sees its map without the users.
+    /// Returns the first changes of a cluster. They are applied atomically, so that no node ever sees the map
+    /// without its users.
     pub(super) fn first_changes(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = self.first_change().into_iter().collect();
         if !changes.is_empty() && !self.users.is_untouched() {
@@ -353,7 +353,7 @@ impl Inner {
         changes
     }
 
-    /// The first change of a cluster, from the members that its log begins with.
+    /// Builds the founding change of a cluster from the initial members of its log.
     fn first_change(&self) -> Option<Change> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -366,7 +366,8 @@ impl Inner {
         })
     }
 
-    /// What the map should say of this node and does not: that it was started, first of all, and then where it is, if it came back with another address.
+    /// Returns the change that brings this node's row in the map up to date, if one is needed. The current
+    /// life is registered first, and then any changed address.
     pub(super) fn own_row(&self, map: &Map) -> Option<Change> {
         let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
         let life = self.lives.after(row.info.life);

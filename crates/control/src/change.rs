@@ -1,4 +1,4 @@
-//! What the control plane's log says: changes of the map, and what came of them.
+//! The entries of the control plane's log: changes to the cluster map, and their results.
 
 use crate::map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeState, ShardId, pairs};
 use crate::pieces::Pieces;
@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// Proposals whose answer is kept for retries. A retry comes within seconds, and the planner makes a few entries a second at most.
+/// The number of proposals whose results are kept for retries. A retry arrives within seconds, and the
+/// planner proposes at most a few entries per second.
 pub(crate) const ANSWERS_KEPT_MAX: usize = 1024;
 
-/// A change of the map. Whether it still makes sense is judged when it is applied, on the map that all nodes have then.
+/// A change to the cluster map. It is validated when it is applied, against the map that all nodes have at
+/// that point.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
 pub enum Change {
@@ -25,22 +27,23 @@ pub enum Change {
         #[serde(with = "pairs")]
         namespaces: BTreeMap<u16, NamespaceRow>,
     },
-    /// A node enters, or tells new addresses. `replaces`: a store that was known under the same name and is gone for good.
+    /// Adds a node or updates its addresses. `replaces` is a store that had the same name and is permanently
+    /// gone.
     Join { store: StoreId, info: NodeInfo, replaces: Option<StoreId> },
-    /// A node's state, if it is `from` now.
+    /// Sets the state of a node to `to`, if it is currently `from`.
     SetNode { store: StoreId, from: NodeState, to: NodeState },
-    /// A new namespace. It becomes active at its first use.
+    /// Creates a namespace. It becomes active at its first use.
     CreateNamespace { name: String, settings: NamespaceSettings },
-    /// Other settings of a namespace.
+    /// Changes the settings of a namespace.
     SetNamespace { id: u16, changes: Vec<NamespaceChange> },
-    /// The namespace's data is to be deleted.
+    /// Drops a namespace, whose data is then deleted.
     DropNamespace { id: u16 },
-    /// A numbered database gets another id and these settings. What the one before holds is deleted: `also_used` says that it may hold something. Only for
-    /// clusters whose nodes all speak version 2 of the protocol.
+    /// Recreates a numbered database with a new id and these settings, deleting its contents. `also_used`
+    /// allows this even if it may hold keys. Requires that all nodes speak protocol version 2.
     NewDatabase { name: String, settings: NamespaceSettings, also_used: bool },
-    /// First use of the namespace: its shards get members.
+    /// Assigns members to the shards of a namespace at its first use.
     Activate { id: u16 },
-    /// A new epoch of a shard, if `last` is its last epoch still.
+    /// Starts a new epoch of a shard, if `last` is still its latest epoch.
     Nominate {
         shard: ShardId,
         last: Epoch,
@@ -50,33 +53,32 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "LeaderChange::is_transfer")]
         why: LeaderChange,
     },
-    /// The manager of the shard's last nomination leads.
+    /// Records that the manager of the shard's latest nomination has become its leader.
     Led { shard: ShardId, epoch: Epoch },
-    /// The replicas that are being caught up to become members, if `last` is still the shard's last
-    /// epoch.
+    /// Sets the replicas that are catching up to become members, if `last` is still the shard's latest epoch.
     Learners { shard: ShardId, last: Epoch, learners: Members },
-    /// Other libraries of functions.
+    /// Changes the function libraries.
     Functions(FunctionsChange),
-    /// Other users.
+    /// Changes the users.
     Users(UsersChange),
-    /// A piece of a long change of functions or users, which begins at this byte.
+    /// One piece of a large change to functions or users, starting at byte offset `at`.
     Piece { of: u64, at: usize, text: String },
-    /// All pieces of a change of functions have come, with so many bytes: it happens now.
+    /// Applies a change to functions whose pieces, `bytes` in total, have all arrived.
     Whole { of: u64, bytes: usize },
-    /// The same of a change of users.
+    /// Applies a change to users whose pieces, `bytes` in total, have all arrived.
     WholeUsers { of: u64, bytes: usize },
 }
 
-/// What a change did.
+/// The result of a change that was not refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// The map is as the change asks.
+    /// The map now reflects the change.
     Done,
-    /// The namespace has this number.
+    /// The id of the new namespace.
     Namespace(u16),
     /// The shard's new epoch.
     Nominated(Epoch),
-    /// The version of the libraries of functions.
+    /// The version of the function libraries.
     Functions(u64),
     /// The version of the users.
     Users(u64),
@@ -84,7 +86,7 @@ pub enum Applied {
     Outdated,
 }
 
-/// Why a change was refused: for people.
+/// The human-readable reason why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused(pub(crate) String);
 
@@ -94,14 +96,14 @@ impl fmt::Display for Refused {
     }
 }
 
-/// Names a proposal: a retry carries the same one and is not applied again.
+/// Identifies a proposal. A retry carries the same id and is not applied again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct RequestId {
     /// The node that proposes.
     pub store: StoreId,
-    /// Drawn at its start.
+    /// A random number chosen when that node started.
     pub boot: u64,
-    /// Rising from 1.
+    /// A counter that starts at 1.
     pub number: u64,
 }
 
@@ -119,11 +121,11 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What came of a proposal: an answer for each of its changes.
+/// The results of a proposal, one for each of its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answers(pub(crate) Vec<Result<Applied, Refused>>);
 
-/// The state of the control plane: the map, and what retries need.
+/// The state of the control plane: the map, and the recent results that deduplicate retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub map: Map,
@@ -133,7 +135,8 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Applies a proposal, unless it was applied already. Deterministic: it looks at nothing but the state and the proposal.
+    /// Applies a proposal, unless it was applied already. The result depends only on the state and the
+    /// proposal.
     pub(crate) fn apply(&mut self, proposal: &Proposal) -> Answers {
         if let Some((_, answers)) = self.answered.iter().rev().find(|(id, _)| *id == proposal.id) {
             return answers.clone();
@@ -192,7 +195,8 @@ mod tests {
         assert!(state.apply(&other).0[0].is_err(), "the name is taken by now");
     }
 
-    // The map refused all changes of the first entry but the first, so a new cluster had no users.
+    // Regression test: the map refused every change of the first entry after the first, so a new cluster had
+    // no users.
     #[test]
     fn a_cluster_has_the_users_of_its_founder_from_the_start() {
         let mut users = Users::default();

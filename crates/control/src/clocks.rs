@@ -1,8 +1,8 @@
-//! Whose wall clock is wrong: nodes compare them by their heartbeats. A clock counts as wrong only against a majority of all nodes whose clocks agree,
-//! so that no single one can say so of the others.
+//! Detects wrong wall clocks by comparing the readings in heartbeats. A clock counts as wrong only if it
+//! differs from a majority of all nodes whose clocks agree, so a single node cannot declare the others wrong.
 //!
-//! A clock is identified by its *origin*: the Unix time at which, by this clock, the machine was
-//! started. It is constant while the clock runs, and moves when the clock is set.
+//! A clock is identified by its *origin*: the Unix time at which, according to this clock, the machine
+//! booted. The origin is constant while the clock runs, and moves when the clock is stepped.
 
 use kvorum_catalog::clock::Reading;
 use kvorum_catalog::clock::{BASE_UNIX_MS, Time};
@@ -10,32 +10,34 @@ use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Heartbeats of a node of which the quickest counts.
+/// The number of heartbeats sampled per node. The sample with the shortest round trip is used.
 const SAMPLES: usize = 8;
 
-/// What a heartbeat says of clocks, in milliseconds.
+/// The clock readings in a heartbeat, in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Told {
     /// The node's wall clock, Unix time.
     pub unix_ms: u64,
-    /// Its boot clock, which can't be set.
+    /// The node's boot clock, which cannot be set.
     pub boot_ms: u64,
-    /// What the latter says at other nodes by now, if their last heartbeats took no time: they see by it how long theirs and this one did.
+    /// The sender's estimate of each other node's boot clock, assuming that its last heartbeat arrived
+    /// instantly. The receiver derives the round-trip time from it.
     pub heard: Vec<(StoreId, u64)>,
-    /// The Unix time by what more than half of all nodes agreed on last, if they did in the node's life.
+    /// The current Unix time according to the last agreement of a majority of nodes, if there was one since
+    /// the node started.
     pub agreed_ms: Option<u64>,
-    /// The latest time that its store knew when the node was started, Unix time.
+    /// The latest Unix time recorded in the node's store at startup.
     pub stored_ms: u64,
-    /// Whether its wall clock was not set for long.
+    /// Whether the node's wall clock has not been stepped for a long time.
     pub is_steady: bool,
 }
 
-/// A node's own clock, and what it goes by.
+/// The clock readings of the local node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Own {
     pub store: StoreId,
     pub reading: Reading,
-    /// The origin by what more than half of all nodes agreed on last.
+    /// The origin that a majority of all nodes last agreed on.
     pub agreed_ms: Option<u64>,
     pub stored_ms: u64,
     pub is_steady: bool,
@@ -44,63 +46,64 @@ pub(crate) struct Own {
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     origin_ms: u64,
-    /// How long that heartbeat and the one before in the other direction took.
+    /// The round-trip time: this heartbeat plus the preceding one in the other direction.
     round_ms: u64,
 }
 
 #[derive(Debug, Default)]
 struct Other {
-    /// Its boot clock, and this node's when the heartbeat arrived.
+    /// The other node's boot clock, and this node's when the heartbeat arrived.
     last: (u64, u64),
     samples: VecDeque<Sample>,
-    /// The origin by what it knows as agreed.
+    /// The agreed origin as the other node knows it.
     agreed_ms: Option<u64>,
     stored_ms: u64,
     is_steady: bool,
 }
 
-/// The clocks of the others, as this node sees them.
+/// The clocks of the other nodes, as this node sees them.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks(BTreeMap<StoreId, Other>);
 
-/// What clocks say, compared.
+/// The result of comparing the nodes' clocks.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Compared {
-    /// The origin by the middle one of the clocks.
+    /// The origin of the median clock.
     pub origin_ms: u64,
-    /// By how many milliseconds each clock is ahead of that.
+    /// How many milliseconds each clock is ahead of the median.
     pub ahead_ms: BTreeMap<StoreId, i64>,
-    /// Whose clocks differ from that by more than good ones do.
+    /// The nodes whose clocks differ from the median by more than the allowed skew.
     pub differ: BTreeSet<StoreId>,
-    /// Whether more than half of all nodes have clocks that do not differ: then the others are wrong.
+    /// Whether the clocks of a majority of all nodes agree. If so, the other clocks are wrong.
     pub has_majority: bool,
-    /// Whether they were not set for long either.
+    /// Whether a majority of all nodes have clocks that agree and have not been stepped for a long time.
     pub is_steady: bool,
     /// Whether the clocks of more than half of all nodes are known.
     pub is_known: bool,
-    /// The origin to begin with while no majority agrees: what another node remembers as agreed; else a likely one.
+    /// The origin to start with while no majority agrees: an earlier agreement that another node remembers,
+    /// or else the most plausible origin.
     pub likely_ms: Option<u64>,
 }
 
 impl Compared {
-    /// Whose clocks are wrong.
+    /// Returns the nodes whose clocks are wrong.
     pub fn off(&self) -> BTreeSet<StoreId> {
         if self.has_majority { self.differ.clone() } else { BTreeSet::new() }
     }
 
-    /// Clocks differ, and there is no majority that tells which ones are right.
+    /// Returns whether clocks differ and no majority decides which are right.
     pub fn is_undecided(&self) -> bool {
         !self.has_majority && !self.differ.is_empty()
     }
 }
 
 impl Clocks {
-    /// A heartbeat came in at `boot_ms` of this node's boot clock. Answers whether this node's next
-    /// one is waited for: before it the other node knows nothing of this clock.
+    /// Records a heartbeat received at `boot_ms` on this node's boot clock. Returns whether the sender is
+    /// waiting for this node's next heartbeat, because it knows nothing of this clock yet.
     pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, told: &Told, boot_ms: u64) -> bool {
         let other = self.0.entry(from).or_default();
         if told.boot_ms < other.last.0 {
-            // Overtaken, or its machine was started again.
+            // The heartbeat arrived out of order, or the sender's machine has rebooted.
             other.samples.clear();
         }
         other.last = (told.boot_ms, boot_ms);
@@ -117,12 +120,12 @@ impl Clocks {
         false
     }
 
-    /// Removes the clocks of all nodes that are not in this list.
+    /// Removes the clocks of all nodes for which `stays` returns `false`.
     pub(crate) fn retain(&mut self, stays: impl Fn(StoreId) -> bool) {
         self.0.retain(|store, _| stays(*store));
     }
 
-    /// What this node's next heartbeat says.
+    /// Returns the clock readings for this node's next heartbeat.
     pub(crate) fn told(&self, own: Own) -> Told {
         let Reading { boot_ms, unix_ms } = own.reading;
         let echo = |other: &Other| other.last.0 + boot_ms.saturating_sub(other.last.1);
@@ -136,10 +139,10 @@ impl Clocks {
         }
     }
 
-    /// Compares the clocks of `alive` nodes with this one's. `nodes`: how many there are in all.
+    /// Compares the clocks of the `alive` nodes with this node's. `nodes` is the size of the cluster.
     pub(crate) fn compare(&self, own: Own, alive: &[StoreId], nodes: usize, skew_ms: u64) -> Compared {
         let (me, origin_ms) = (own.store, own.reading.origin_ms());
-        // The newest of the quickest.
+        // Use the sample with the shortest round trip, and the newest one on a tie.
         let quickest =
             |other: &Other| other.samples.iter().rev().copied().min_by_key(|sample| sample.round_ms);
         let others = self.0.iter().filter(|(store, _)| **store != me && alive.contains(store));
@@ -172,8 +175,9 @@ impl Clocks {
         }
     }
 
-    /// The origin by the earliest of these clocks, in this order, that is not before what the stores knew. A clock that is ahead makes nothing expire then,
-    /// and one that began anew with its machine is passed over.
+    /// Returns the origin of the earliest clock in the sorted list `known` that is not before the latest time
+    /// recorded in the stores. This way a fast clock expires nothing, and a clock that was reset by a reboot
+    /// is skipped.
     fn earliest(&self, own: Own, known: &[(StoreId, Sample)], skew_ms: u64) -> Option<u64> {
         let stored = |store: &StoreId| self.0.get(store).map_or(own.stored_ms, |other| other.stored_ms);
         let stored_ms = known.iter().map(|(store, _)| stored(store)).max()?.max(BASE_UNIX_MS);
@@ -190,7 +194,7 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const RIGHT: u64 = 1_780_000_000_000;
 
-    /// Nodes 0, 1, … whose wall clocks are so far ahead, after some heartbeats that took `delay_ms` each.
+    /// Nodes 0, 1, … whose wall clocks are `ahead_ms` ahead, after some heartbeats that took `delay_ms` each.
     struct World {
         ahead_ms: Vec<i64>,
         clocks: Vec<Clocks>,
@@ -246,7 +250,7 @@ mod tests {
             }
         }
 
-        /// Which clocks are wrong, in the eyes of each node.
+        /// Returns the nodes whose clocks are wrong, and asserts that all nodes agree on them.
         fn off(&self, alive: &[u64], nodes: usize) -> Option<Vec<u64>> {
             let alive: Vec<StoreId> = alive.iter().copied().map(StoreId).collect();
             let mut all = alive.iter().map(|me| {
@@ -277,7 +281,8 @@ mod tests {
         assert_eq!(World::new(&[0, HOUR, 2 * HOUR], 1).off(&[0, 1, 2], 3), None);
     }
 
-    /// Two nodes, one of them started with a clock that was hours ahead: what it led was gone.
+    /// Regression test: one of two nodes started with a clock that was hours ahead, and keys in the shards it
+    /// led expired.
     #[test]
     fn a_started_node_gets_the_time_on_which_the_others_agreed() {
         let mut world = World::new(&[3 * HOUR, 2 * HOUR], 1);
@@ -290,13 +295,14 @@ mod tests {
         assert!(compared.likely_ms.unwrap().abs_diff(right_ms) < 5);
     }
 
-    /// All nodes were started, and the third one is not there yet: then one of two led by a clock that was wrong.
+    /// Regression test: after a restart of all nodes, with the third one still missing, one of the two led
+    /// with a wrong clock.
     #[test]
     fn without_a_majority_the_earliest_clock_after_what_was_known_is_likely() {
         let likely = |ahead_ms: &[i64], alive: &[u64]| {
             let world = World::new(ahead_ms, 1);
             let alive: Vec<StoreId> = alive.iter().copied().map(StoreId).collect();
-            // As the first node sees it, whose origin is the right one.
+            // Seen from the first node, for which the correct origin is `RIGHT`.
             let origin_ms = world.compare(0, &alive, 3).likely_ms?;
             Some(origin_ms.cast_signed() - RIGHT.cast_signed())
         };

@@ -1,8 +1,9 @@
-//! How far a node is that is being removed, and whether one can be: functions of the map and of what the heartbeats say.
+//! Decides whether a node can be decommissioned and tracks its progress, as pure functions of the map and the
+//! heartbeats.
 //!
-//! A node is removed when it has no replica of a strong shard, does not vote, and has handed off
-//! all entries of available namespaces. Only the node itself can do the last of these, so a node
-//! that is down stays in its state.
+//! A node is removed when it has no replica of a strong shard, does not vote, and has handed off all entries
+//! of available namespaces. Only the node itself can hand off entries, so decommissioning makes no progress
+//! while it is down.
 
 use crate::detector::View;
 use crate::map::{Map, NamespaceRow, NodeState, REPLICATION_DEFAULT};
@@ -11,32 +12,32 @@ use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Namespaces that are named at most.
+/// The maximum number of namespaces listed in a message.
 const NAMED_MAX: usize = 4;
 
-/// What a node that is being removed has of available namespaces.
+/// The data of available namespaces that a leaving node still holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remaining {
-    /// The nodes that keep available namespaces, as it knows them: these receive its entries.
+    /// The nodes that receive its entries: those that store available namespaces according to its map.
     pub among: Vec<StoreId>,
-    /// Slots, of all namespaces, that are not handed off.
+    /// The number of slots not handed off yet, over all namespaces.
     pub slots: u64,
 }
 
-/// How far a node is that is being removed.
+/// The progress of a node that is being decommissioned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leaving {
-    /// Shards that it keeps still.
+    /// The number of shards that the node still stores.
     pub shards: usize,
-    /// Slots of available namespaces that it has not handed off; `None`: it has not reported yet.
+    /// The number of slots of available namespaces not handed off yet; `None` until the node has reported it.
     pub slots: Option<u64>,
-    /// What an operator has to do; `None`: nothing.
+    /// The action required from an operator, if any.
     pub waits: Option<String>,
-    /// It can be removed.
+    /// Whether the node can now be removed.
     pub is_done: bool,
 }
 
-/// How far a node is that is being removed.
+/// Returns the progress of a node that is being decommissioned.
 pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
     let shards = map.kept().get(&store).copied().unwrap_or_default();
     let stay: BTreeSet<StoreId> = map.eligible().map(|(store, _)| store).collect();
@@ -55,7 +56,8 @@ pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
     Leaving { shards, slots, waits, is_done }
 }
 
-/// What an operator should know before a node is removed; or why it can't be, in the present state.
+/// Checks whether a node can be decommissioned now. Returns warnings for the operator, or the reason why it
+/// cannot.
 pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<String>, String> {
     let name = name_of(map, store);
     let stay: Vec<StoreId> = map.eligible().map(|(store, _)| store).filter(|other| *other != store).collect();
@@ -88,8 +90,8 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
     Ok(if lowered.is_empty() { Vec::new() } else { vec![note()] })
 }
 
-/// What may be lost with a node that is gone for good, and is removed from the cluster without
-/// having handed off anything; or why it can't be.
+/// Checks whether a permanently lost node can be removed without handing off its data. Returns descriptions
+/// of what may be lost, or the reason why it cannot be removed.
 pub(crate) fn lost_with(map: &Map, view: &View, store: StoreId) -> Result<Vec<String>, String> {
     let name = name_of(map, store);
     if map.eligible().all(|(other, _)| other == store) {
@@ -127,7 +129,7 @@ pub(crate) fn lost_with(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
     Ok(notes)
 }
 
-/// Whether the control plane can change anything; or which nodes are missing.
+/// Checks that the control plane has a majority. The error names the missing nodes.
 fn has_control(map: &Map, view: &View) -> Result<(), String> {
     if map.voters.iter().filter(|store| view.is_alive(**store)).count() > map.voters.len() / 2 {
         return Ok(());
@@ -139,13 +141,13 @@ fn has_control(map: &Map, view: &View) -> Result<(), String> {
     ))
 }
 
-/// The names of the nodes that are not heard, as arguments of a command.
+/// Returns the names of the unreachable nodes, formatted as command-line arguments.
 fn unreachable(map: &Map, view: &View) -> String {
     let stores = map.addresses().into_iter().map(|(store, _)| store);
     names(map, stores.filter(|store| !view.is_alive(*store))).replace(", ", " ")
 }
 
-/// Namespaces that may hold something. Available ones are used without the map being told.
+/// Returns the namespaces that may hold data. The map does not record the first use of available namespaces.
 fn in_use(map: &Map) -> impl Iterator<Item = &NamespaceRow> {
     map.namespaces.values().filter(|row| !row.dropped && (row.active || row.settings.mode == Mode::Available))
 }
@@ -173,7 +175,7 @@ fn listed(names: &[String]) -> String {
 }
 
 impl Map {
-    /// Whether a node is being removed.
+    /// Returns whether a node is being decommissioned.
     pub fn is_leaving(&self, store: StoreId) -> bool {
         self.state(store) == NodeState::Leaving
     }
@@ -243,7 +245,7 @@ mod tests {
         assert!(lost(&map(3), &NODES[..3], NODES[2]).unwrap_err().contains("runs"));
         assert!(lost(&map(1), &[], NODES[0]).unwrap_err().contains("the last node"));
         assert!(lost(&map(3), &NODES[..1], NODES[2]).unwrap_err().contains("no majority"));
-        // The other copy has all that was acknowledged, and would never be asked again.
+        // The other replica has every acknowledged write, but could never form a majority again.
         let mut two = map(2);
         two.voters = [NODES[0]].into();
         assert!(lost(&two, &NODES[..1], NODES[1]).unwrap_err().contains("never be led again"));

@@ -1,4 +1,5 @@
-//! Who lives: from heartbeats alone, on a clock that comes in. Every voter keeps such a view, so that a new raft leader has one at once.
+//! The failure detector. It uses only heartbeats and times that the caller passes in. Every voter runs one,
+//! so that a new Raft leader has a current view immediately.
 
 use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
@@ -11,23 +12,23 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How often a node sends its heartbeat.
 pub(crate) const HEARTBEAT_EVERY_MICROS: u64 = 150_000;
 
-/// A node that is silent for so long is dead: six heartbeats.
+/// A node is considered dead after this much silence: six heartbeats.
 pub(crate) const DEAD_AFTER_MICROS: u64 = 900_000;
 
-/// Longer than this between two looks, and it was this node that stood still, not the others.
+/// A longer gap between two checks means that this node was paused, not that the others were silent.
 const STALL_MICROS: u64 = 350_000;
 
 /// A link counts as broken after this long. Nodes notice a start or a death at slightly different times.
 const LINK_BROKEN_AFTER_MICROS: u64 = 3_000_000;
 
-/// What is known of one node.
+/// The last heartbeat received from one node.
 #[derive(Debug)]
 struct Heard {
     boot: u64,
     number: u64,
-    /// When its last heartbeat came.
+    /// The arrival time of the last heartbeat.
     last: u64,
-    /// Since when it has been heard without a gap.
+    /// The time since which heartbeats have arrived without a gap.
     since: u64,
     hears: BTreeSet<StoreId>,
     sync_micros: u64,
@@ -46,81 +47,82 @@ struct Heard {
     replicas: ReplicaReport,
 }
 
-/// The heartbeats that came in. Times are microseconds of one clock.
+/// The received heartbeats. Times are microseconds on a single clock.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
     nodes: BTreeMap<StoreId, Heard>,
-    /// When a node was first looked for that was never heard.
+    /// For each node that has never sent a heartbeat, the time when one was first expected.
     awaited: BTreeMap<StoreId, u64>,
     looked: u64,
     /// Pairs of running nodes of which one does not hear the other, and since when.
     silent_links: BTreeMap<(StoreId, StoreId), u64>,
 }
 
-/// What one node looks like to people.
+/// The state of one node, for status reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Liveness {
-    /// `None`: never heard in this run.
+    /// The time since the last heartbeat; `None` if none has arrived since this node started.
     pub silent_micros: Option<u64>,
     pub sync_micros: u64,
-    /// Its store takes no writes.
+    /// Whether the node's store rejects writes.
     pub halted: bool,
     pub map_version: u64,
-    /// What is wrong with it, by its own word.
+    /// The problems that the node reports about itself.
     pub problems: Vec<Problem>,
     pub zone: String,
     /// The last durable sequence of its store.
     pub synced: u64,
 }
 
-/// What the planner goes by: the heartbeats as of one moment.
+/// A snapshot of all heartbeats at one moment: the input of the planner.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub now: u64,
-    /// Heard lately, and since when.
+    /// The nodes with recent heartbeats, and since when each has been alive.
     pub alive: BTreeMap<StoreId, u64>,
-    /// Silent for too long, and since when. A node that was never heard is neither alive nor dead at first.
+    /// The nodes that have been silent for too long, and since when. A node that has never sent a heartbeat
+    /// is at first neither alive nor dead.
     pub dead: BTreeMap<StoreId, u64>,
-    /// How long the syncs of living nodes took lately; 0: there were none.
+    /// The recent sync latency of each live node; 0 if it has not synced lately.
     pub sync_micros: BTreeMap<StoreId, u64>,
-    /// Living nodes whose stores take no writes.
+    /// Live nodes whose stores reject writes.
     pub halted: BTreeSet<StoreId>,
-    /// Living nodes that are being brought up to what the others have.
+    /// Live nodes that are catching up.
     pub behind: BTreeSet<StoreId>,
-    /// Living nodes whose wall clocks are wrong.
+    /// Live nodes whose wall clocks are wrong.
     pub off: BTreeSet<StoreId>,
-    /// Whom each living node hears.
+    /// For each live node, the nodes whose heartbeats it receives.
     pub hears: BTreeMap<StoreId, BTreeSet<StoreId>>,
-    /// Members to whom the leader of this epoch is silent, and how far they are.
+    /// Members that have lost contact with the leader of the given epoch, and their log positions.
     pub missing: BTreeMap<ShardId, BTreeMap<StoreId, (Epoch, OpId)>>,
-    /// Members that want a nomination above this epoch.
+    /// Members that request a nomination above the given epoch.
     pub wants: BTreeMap<ShardId, BTreeMap<StoreId, (Epoch, Ask)>>,
-    /// Who says that it leads, in which epoch.
+    /// Members that report being the leader, and in which epoch.
     pub led: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
-    /// Learners that are ready, by the word of the leader of this epoch.
+    /// Learners that the leader of the given epoch reports as caught up.
     pub ready: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
-    /// What nodes that are being removed have of available namespaces.
+    /// The data of available namespaces that leaving nodes still hold.
     pub remaining: BTreeMap<StoreId, Remaining>,
     /// The zones of the nodes that have one, dead nodes included.
     pub zones: BTreeMap<StoreId, String>,
-    /// The reports of living nodes about their replicas, unless they are empty.
+    /// The non-empty replica reports of live nodes.
     pub replicas: BTreeMap<StoreId, ReplicaReport>,
     /// Pairs of running nodes of which one has not heard the other for a while, the lower store first.
     pub broken_links: BTreeSet<(StoreId, StoreId)>,
 }
 
 impl View {
-    /// Whether a node is heard.
+    /// Returns whether this node receives heartbeats from `store`.
     pub(crate) fn is_alive(&self, store: StoreId) -> bool {
         self.alive.contains_key(&store)
     }
 
-    /// Whether a node is known to be silent for too long.
+    /// Returns whether a node is known to have been silent for too long.
     pub(crate) fn is_dead(&self, store: StoreId) -> bool {
         self.dead.contains_key(&store)
     }
 
-    /// Whether a node is heard by this one, or by a node that this one hears.
+    /// Returns whether a node's heartbeats reach this node, or reach another live node.
     pub(crate) fn is_running(&self, store: StoreId) -> bool {
         self.is_alive(store) || self.hears.values().any(|heard| heard.contains(&store))
     }
@@ -164,14 +166,14 @@ impl View {
         self.replicas.values().flat_map(|report| &report.lagging).copied().collect()
     }
 
-    /// Whether a living node hears another one.
+    /// Returns whether the live node `listener` receives heartbeats from `speaker`.
     pub(crate) fn hears(&self, listener: StoreId, speaker: StoreId) -> bool {
         listener == speaker || self.hears.get(&listener).is_some_and(|heard| heard.contains(&speaker))
     }
 }
 
 impl Detector {
-    /// Takes in a heartbeat. Answers whether it says something about shards that the one before did not.
+    /// Records a heartbeat. Returns whether its reports about shards differ from those of the previous one.
     pub(crate) fn heartbeat(&mut self, from: StoreId, heartbeat: Heartbeat, now: u64) -> bool {
         let before = self.nodes.get(&from);
         if before.is_some_and(|heard| heard.boot == heartbeat.boot && heard.number >= heartbeat.number) {
@@ -249,12 +251,13 @@ impl Detector {
         links
     }
 
-    /// Whether a node is heard.
+    /// Returns whether a recent heartbeat has arrived from `store`.
     pub(crate) fn is_alive(&self, store: StoreId, now: u64) -> bool {
         self.nodes.get(&store).is_some_and(|heard| now.saturating_sub(heard.last) < DEAD_AFTER_MICROS)
     }
 
-    /// How long a node has been silent, or was waited for in vain; 0 for an unknown node.
+    /// Returns the time since a node's last heartbeat, or since its first one was expected; 0 for an unknown
+    /// node.
     pub(crate) fn silent_micros(&self, store: StoreId, now: u64) -> u64 {
         let last = self.nodes.get(&store).map(|heard| heard.last);
         last.or_else(|| self.awaited.get(&store).copied()).map_or(0, |last| now.saturating_sub(last))
@@ -265,13 +268,13 @@ impl Detector {
         self.nodes.keys().copied().filter(|store| self.is_alive(*store, now)).collect()
     }
 
-    /// How long a node that is heard takes to make an entry of the control plane's log durable.
+    /// Returns how long a live node takes to make an entry of the control plane's log durable.
     pub(crate) fn control_sync_micros(&self, store: StoreId, now: u64) -> Option<u64> {
         let heard = self.nodes.get(&store).filter(|_| self.is_alive(store, now))?;
         Some(heard.control_sync_micros)
     }
 
-    /// What is known of a node.
+    /// Returns the last known state of a node.
     pub(crate) fn vital(&self, store: StoreId, now: u64) -> Liveness {
         let heard = self.nodes.get(&store);
         Liveness {
@@ -285,12 +288,12 @@ impl Detector {
         }
     }
 
-    /// A node that is heard and can't follow a map with users.
+    /// Returns a live node whose release cannot apply a map with users.
     pub(crate) fn without_users(&self, now: u64) -> Option<StoreId> {
         self.first_alive(now, |heard| !heard.knows_users)
     }
 
-    /// A node that is heard and can't follow a map in which a namespace has a largest size.
+    /// Returns a live node whose release cannot apply a map in which a namespace has a maximum size.
     pub(crate) fn without_max_size(&self, now: u64) -> Option<StoreId> {
         self.first_alive(now, |heard| !heard.knows_max_size)
     }
@@ -300,12 +303,12 @@ impl Detector {
         alive.filter(|(_, heard)| is_so(heard)).map(|(store, _)| *store).next()
     }
 
-    /// The version of the protocol that a node speaks which is heard.
+    /// Returns the protocol version of a live node.
     pub(crate) fn protocol(&self, store: StoreId, now: u64) -> Option<u16> {
         self.nodes.get(&store).filter(|_| self.is_alive(store, now)).map(|heard| heard.protocol)
     }
 
-    /// What the planner goes by, at `now`.
+    /// Returns the planner's input as of `now`.
     pub(crate) fn view(&self, now: u64) -> View {
         let mut view = View { now, ..View::default() };
         for (&store, &at) in &self.awaited {
@@ -389,7 +392,7 @@ mod tests {
         Heartbeat { boot, number, hears: vec![A], ..Heartbeat::default() }
     }
 
-    /// Looks often enough to have stood still at no time.
+    /// Advances the detector in steps that are too short to count as a pause.
     fn look_until(detector: &mut Detector, from: u64, to: u64) {
         (from..=to).step_by(100_000).for_each(|now| detector.look(&map(), now));
     }

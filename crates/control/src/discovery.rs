@@ -1,14 +1,15 @@
-//! What the answers of the listed peers say: wait, enter, or found; and who founds. No clock, no socket.
+//! Decides from the replies of the listed peers whether to wait, join a cluster or found one, and which node
+//! founds it. Uses no clock and no I/O.
 
 use crate::map::{ClusterId, NodeInfo};
 use crate::message::{BootstrapState, Introduction};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who votes at most.
+/// The maximum number of voters.
 pub(super) const VOTERS_MAX: usize = 5;
 
-/// The id of the cluster that these stores found.
+/// Returns the id of the cluster founded by these stores.
 pub(super) fn cluster_of(stores: impl Iterator<Item = StoreId>) -> ClusterId {
     let stores: BTreeSet<StoreId> = stores.collect();
     let bytes: Vec<u8> = stores.iter().flat_map(|store| store.0.to_le_bytes()).collect();
@@ -16,18 +17,18 @@ pub(super) fn cluster_of(stores: impl Iterator<Item = StoreId>) -> ClusterId {
     ClusterId(xxhash_rust::xxh3::xxh3_128(&bytes).max(1))
 }
 
-/// What a node that waits for its peers does next.
+/// The next step of a node that is waiting for its peers.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// Not all have answered, or not all with the same list: for people.
+    /// Some peers have not replied, or were started with a different list. Holds a message for the operator.
     Wait(String),
     /// These addresses belong to a cluster.
     Join(Vec<String>),
-    /// All are new: these are they, and which of them begins the log.
+    /// No peer belongs to a cluster yet. `first` is the one that initializes the log.
     Ready { nodes: BTreeMap<StoreId, NodeInfo>, first: Option<StoreId> },
 }
 
-/// Judges the answers of all listed peers, this node's own among them.
+/// Evaluates the replies of all listed peers, including this node's own.
 pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]) -> Round {
     let is_member = |answer: &Introduction| matches!(answer.state, BootstrapState::Member { .. });
     let members = answers.iter().filter(|(_, answer)| answer.as_ref().is_some_and(is_member));
@@ -65,7 +66,8 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
     Round::Ready { nodes, first }
 }
 
-/// The first voters: an odd number, because one more to an odd one makes a majority larger and nothing safer.
+/// Chooses the initial voters. Their number is odd, because one more would enlarge the majority without
+/// tolerating more failures.
 pub(super) fn founders(nodes: &BTreeMap<StoreId, NodeInfo>, first: StoreId) -> BTreeMap<u64, NodeInfo> {
     let most = nodes.len().min(VOTERS_MAX);
     let count = if most.is_multiple_of(2) { most - 1 } else { most };

@@ -1,5 +1,5 @@
-//! Foundings under bad weather: messages late and lost, nodes that stop and start again, in any order. Then the weather ends, and all must
-//! get to one map. `SEEDS=500` runs more of them, `SEED=n` only one.
+//! Founds clusters under faults: delayed and lost messages, and nodes that stop and restart in any order.
+//! Once the faults end, all nodes must reach the same map. `SEEDS=500` runs more seeds, `SEED=n` only one.
 
 use super::message::BootstrapState;
 use super::test_network::{Machine, TestNetwork, peers};
@@ -7,7 +7,7 @@ use super::{Bootstrap, Map};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Foundings without the variable.
+/// The number of seeds if `SEEDS` is not set.
 const SEEDS: u64 = 6;
 
 fn seeds() -> std::ops::Range<u64> {
@@ -27,8 +27,8 @@ async fn pause(dice: &mut fastrand::Rng, most_ms: u64) {
     tokio::time::sleep(Duration::from_millis(dice.u64(0..most_ms))).await;
 }
 
-/// A node that has voted and has no log yet, as soon as there is one: the worst moment to stop.
-/// `None` if no node gets there.
+/// Waits for a node that has voted and has no log yet, which is the worst moment to stop it. Returns `None`
+/// if no node reaches that state.
 async fn half_way(machines: &[Machine]) -> Option<usize> {
     for _ in 0..300 {
         let at = machines.iter().position(|machine| machine.control().0.has_voted() && !has_begun(machine));
@@ -40,7 +40,8 @@ async fn half_way(machines: &[Machine]) -> Option<usize> {
     None
 }
 
-/// One founding. Store ids, order, pauses, and who stops when, all by the seed.
+/// Founds one cluster. The seed determines the store ids, the start order, the pauses, and which node stops
+/// when.
 async fn found(seed: u64) {
     let mut dice = fastrand::Rng::with_seed(seed);
     let network = TestNetwork::new();
@@ -106,7 +107,7 @@ async fn until(what: &str, is: impl Fn() -> bool) {
     panic!("never: {what}");
 }
 
-/// Three machines with these store ids, and the list of all.
+/// Returns three machines with these store ids, and their peer list.
 fn three(network: &TestNetwork, stores: [u64; 3]) -> ([Machine; 3], Bootstrap) {
     let names = ["a", "b", "c"];
     let machines = [0, 1, 2].map(|at| network.machine(names[at], stores[at]));
@@ -126,7 +127,7 @@ async fn stop_all(machines: &mut [Machine]) {
     }
 }
 
-/// The second of them has voted, and nothing but votes has gone from one to another.
+/// Returns three machines of which the second has voted, while the network has delivered only votes.
 async fn stuck_behind_the_vote(network: &TestNetwork) -> ([Machine; 3], Bootstrap) {
     let (mut machines, list) = three(network, [10, 20, 30]);
     network.set_only(Some("Vote"));
@@ -135,8 +136,8 @@ async fn stuck_behind_the_vote(network: &TestNetwork) -> ([Machine; 3], Bootstra
     (machines, list)
 }
 
-/// A node that had voted, and was killed before it had any log entry, counted as a member at the
-/// next start: it asked no peer and accepted no calls. With two such nodes the cluster never began.
+/// Regression test: a node that had voted, and was killed before it had any log entry, counted as a member at
+/// the next start. It asked no peer and accepted no calls. With two such nodes the cluster never formed.
 #[test]
 fn a_node_that_voted_and_stopped_before_the_log_reached_it_takes_part_again() {
     run(async {
@@ -155,8 +156,8 @@ fn a_node_that_voted_and_stopped_before_the_log_reached_it_takes_part_again() {
     });
 }
 
-/// openraft begins no log after a vote. The node with the lowest store id had voted for a node
-/// whose disk was then lost, and waited for ever.
+/// Regression test: openraft cannot initialize a log after a vote. The node with the lowest store id had
+/// voted for a node whose disk was then lost, and waited forever.
 #[test]
 fn a_node_that_voted_for_a_lost_disk_begins_no_log_and_another_does() {
     run(async {
@@ -164,7 +165,7 @@ fn a_node_that_voted_for_a_lost_disk_begins_no_log_and_another_does() {
         let (mut machines, list) = stuck_behind_the_vote(&network).await;
         stop_all(&mut machines).await;
         network.set_only(None);
-        // The only log is gone; the lowest of the stores that are left has voted for it.
+        // Lose the only log. The lowest of the remaining stores has voted for it.
         machines[0].wipe(40);
         start_all(&mut machines, &list).await;
         for machine in &machines {
@@ -175,8 +176,8 @@ fn a_node_that_voted_for_a_lost_disk_begins_no_log_and_another_does() {
     });
 }
 
-/// A node accepted no calls from one that had begun the log before it had met all the others. With
-/// two such nodes the cluster never began.
+/// Regression test: a node refused calls from a peer that had initialized the log before the node had met all
+/// the others. With two such nodes the cluster never formed.
 #[test]
 fn a_node_that_meets_its_peers_only_after_one_has_begun_takes_part_all_the_same() {
     run(async {
@@ -188,8 +189,8 @@ fn a_node_that_meets_its_peers_only_after_one_has_begun_takes_part_all_the_same(
         };
         set_mute(&machines, true);
         start_all(&mut machines, &list).await;
-        // The lowest store id meets all the others, new as it is, and begins; the others have met
-        // no node.
+        // The node with the lowest store id finds that all others are new and initializes the log, while the
+        // others have met no node.
         until("it begins", || has_begun(&machines[1])).await;
         set_mute(&machines, false);
         for machine in &machines {

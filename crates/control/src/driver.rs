@@ -1,4 +1,5 @@
-//! Starts the control plane and keeps it going: heartbeats, the leader's rounds, peers of the transport. It decides nothing.
+//! Starts the control plane and runs its background tasks: heartbeats, planning rounds, and updates of the
+//! transport's peers. The decisions are made in other modules.
 
 use super::{Control, ControlParts, Inner, eviction};
 use crate::admission::{Admission, RolledBack, Verdict};
@@ -32,22 +33,22 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// How often the leader looks whether something is to be done.
+/// The interval between planning rounds on the Raft leader.
 const PLAN_EVERY: Duration = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
 
-/// The same for a node that does not lead. It is told when it begins to.
+/// The interval of the planning loop on other nodes. They are notified when they become the leader.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Least time between two rounds of the planner: changes that come in meanwhile go into one entry.
+/// The minimum time between two planning rounds, so that changes in between are batched into one entry.
 const PLAN_PAUSE: Duration = Duration::from_millis(10);
 
-/// How often a node tells the map that its row is wrong.
+/// How often a node retries updating its row in the map.
 const ROW_EVERY: Duration = Duration::from_secs(1);
 
-/// How long it may take until another voter leads: two elections.
+/// The timeout for another voter to take over the leadership: two elections.
 const YIELD_WITHIN: Duration = Duration::from_secs(4);
 
-/// What was found on the disk.
+/// The state loaded from disk.
 struct Opened {
     log_tree: Arc<LogTree>,
     log: LogStore,
@@ -76,7 +77,7 @@ fn open(
 }
 
 impl Opened {
-    /// Waits until it is clear that the store is not in use elsewhere, then notes this life.
+    /// Waits until the store is known not to be in use elsewhere, then records this life.
     async fn enter(&self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
         let map = &self.map;
@@ -105,12 +106,12 @@ impl Opened {
 }
 
 impl Control {
-    /// Starts the control plane in the runtime that this is called in, as
-    /// [`ControlParts::bootstrap`] says, or where the node stopped. Does not wait for a cluster:
-    /// watch [`Control::changes`] and [`Control::trouble`].
+    /// Starts the control plane on the current runtime, either as [`ControlParts::bootstrap`] specifies or
+    /// from the node's stored state. Does not wait for a cluster: watch [`Control::changes`] and
+    /// [`Control::trouble`].
     ///
     /// # Errors
-    /// When the log can't be read, or openraft not be started.
+    /// Fails if the log cannot be read or openraft cannot be started.
     pub fn start(parts: ControlParts) -> Pin<Box<dyn Future<Output = io::Result<Control>> + Send>> {
         // An `async fn` is compiled in the crate that awaits it, which would compile all of openraft's core.
         Box::pin(Control::start_unboxed(parts))
@@ -197,12 +198,12 @@ impl Inner {
         *self.tasks.lock() = tasks;
     }
 
-    /// Tells the transport what the map says.
+    /// Updates the transport's cluster id and peers from the map.
     pub(super) fn follow_map(&self) {
         let map = self.map();
         if map.is_founded() {
             self.links.set_cluster(map.cluster, map.version);
-            // Sessions with a node that has left stay open until it had time to learn of it.
+            // Sessions with a removed node stay open until it has had time to learn of its removal.
             let told = self.raft_nodes();
             let is_left = |row: &NodeRow| row.state == NodeState::Left;
             let is_taken = |row: &NodeRow| {
@@ -223,7 +224,7 @@ impl Inner {
         }
     }
 
-    /// Before there is a map, the peers are those of the log.
+    /// Takes the peers from the Raft membership, for use before there is a map.
     fn follow_members(&self) {
         let metrics = self.raft.metrics();
         let peers: Vec<(StoreId, String)> = {
@@ -269,17 +270,18 @@ impl Inner {
     async fn send_heartbeats(self: Arc<Inner>) {
         let every = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
         loop {
-            // With the heartbeat, so that a node that does not lead wakes up for both at once.
+            // Done together with the heartbeat, so that a follower wakes up only once for both.
             self.keep_pace();
             self.detector.lock().look(&self.map(), self.now());
             self.heartbeat();
-            // A report that is news does not wait for the next heartbeat.
+            // A new report is sent without waiting for the next regular heartbeat.
             let early = self.heartbeat_now.notified();
             drop(tokio::time::timeout_at(next_beat(every), early).await);
         }
     }
 
-    /// Sends the heartbeat: to all, so that everybody knows whom it hears; what voters go by, to the voters.
+    /// Sends a heartbeat to all nodes, so that each knows which nodes it can hear. Only voters receive the
+    /// shard reports.
     fn heartbeat(&self) {
         let (map, now) = (self.map(), self.now());
         let hears = self.detector.lock().heard(now);
@@ -338,10 +340,10 @@ impl Inner {
         }
     }
 
-    /// If this node's clock is wrong, its time goes by those of the others.
+    /// Compares the nodes' clocks. If this node's clock is wrong, its time follows the clocks of the others.
     fn compare_clocks(&self, map: &Map, now: u64) {
         if !map.nodes.contains_key(&self.me) {
-            // It has yet to join the others.
+            // This node has not joined the cluster yet.
             return;
         }
         let alive = self.detector.lock().heard(now);
@@ -381,11 +383,11 @@ impl Inner {
             let (map, now) = (self.map(), self.now());
             self.detector.lock().look(&map, now);
             if self.yields.load(Relaxed) || self.is_diverged() {
-                // An entry of the log would be heard as a sign of life.
+                // The other voters would take a log entry as a heartbeat, and not hold an election.
                 continue;
             }
             if !self.leads() {
-                // A leader begins without memory.
+                // A new leader starts with a fresh planner.
                 planner = None;
                 continue;
             }
@@ -406,7 +408,8 @@ impl Inner {
         }
     }
 
-    /// What a round of the raft leader found. Where it is outdated by now, the map says so.
+    /// Proposes the changes of a planning round. Changes that have become outdated are skipped when they are
+    /// applied.
     async fn change_map(&self, changes: Vec<Change>) {
         if changes.is_empty() {
             return;
@@ -427,7 +430,8 @@ impl Inner {
             let membership = &metrics.membership_config;
             // This leader has no change in flight, so a joint configuration was left by an earlier one.
             if let [old, new] = membership.membership().get_joint_config().as_slice() {
-                // A leader that does not vote makes no progress, so it goes back if the change excludes it.
+                // A leader that is not a voter makes no progress, so revert the change if it excludes this
+                // node.
                 let voters = if new.contains(&self.me.0) { new } else { old };
                 return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
             }
@@ -458,7 +462,7 @@ impl Inner {
         }
     }
 
-    /// Lets another voter lead the log: this one is silent until one does.
+    /// Lets another voter become the Raft leader, by sending nothing until one has.
     async fn yield_lead(&self) {
         self.yields.store(true, Relaxed);
         self.take_part_in_elections(false);
@@ -473,7 +477,7 @@ impl Inner {
         self.yields.store(false, Relaxed);
     }
 
-    /// Keeps the own row of the map true.
+    /// Keeps this node's row in the map up to date.
     async fn keep_row(self: Arc<Inner>) {
         let mut maps = self.maps.clone();
         loop {
@@ -484,10 +488,12 @@ impl Inner {
             if let Some(change) = self.own_row(&map) {
                 let leader = self.leader();
                 match self.propose(vec![change]).await {
-                    // Refused by a map that is newer than this one: it is told again once that came.
+                    // A refusal comes from a newer map than the local one. The change is retried once that
+                    // map arrives.
                     Ok(answers) if answers.0.iter().all(Result::is_ok) => *self.registered_at.lock() = leader,
                     Ok(_) => {}
-                    // Tried again; if it lasts, the control plane is a problem of its own.
+                    // This is retried. A lasting outage of the control plane is reported as a separate
+                    // problem.
                     Err(error) => {
                         tracing::info!("the cluster does not have this node's address yet: {error}");
                     }

@@ -1,5 +1,7 @@
-//! A node learns that its store has left for good, or that another folder with its store has taken its place: by the map, or, if it was away when that happened,
-//! by asking others, who take no session of it any more. It notes that in its store, so that it does not start on it again.
+//! Detects that this node's store was permanently removed from the cluster, or superseded by another
+//! directory with the same store. The node learns this from the map or, if it was down at the time, by asking
+//! other nodes, which no longer accept its sessions. It records the fact in its store, so that it refuses to
+//! start from that store again.
 
 use super::{Control, Inner};
 use crate::log_tree::{LogTree, REMOVED, find_json};
@@ -12,24 +14,24 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often one of those is asked who are silent.
+/// How often one of the silent nodes is asked whether this node was removed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long such an answer may take.
+/// The timeout for such a question.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// A node that is silent for this long is asked.
 const SILENT_MICROS: u64 = 2_000_000;
 
-/// How long it waits before it tries again to note it.
+/// The delay before a failed write of the removal record is retried.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// What the store says.
+/// The removal record in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Removed {
     /// The name that the node had.
     name: String,
-    /// The store is in use, and this folder is not the one.
+    /// Whether the store is in use in another directory, rather than removed.
     #[serde(default)]
     is_copy: bool,
 }
@@ -51,12 +53,14 @@ impl Removed {
     }
 }
 
-/// Why the node of this store must not start, if it was removed from its cluster. May wait for the disk.
+/// Returns the reason why the node must not start, if this store was removed from its cluster. May block on
+/// disk I/O.
 pub fn was_removed(store: &Store) -> io::Result<Option<String>> {
     Ok(find_json::<Removed>(store, REMOVED)?.map(|removed| removed.text()))
 }
 
-/// Notes that this folder must not be used, because another one with the same store is. Answers what to tell people.
+/// Records that this directory must not be used, because another one with the same store is in use. Returns
+/// the message for the operator.
 pub(super) async fn reject_copy(log_tree: &LogTree, name: &str) -> io::Result<String> {
     let removed = Removed { name: name.to_owned(), is_copy: true };
     let mut batch = Batch::new();
@@ -66,33 +70,34 @@ pub(super) async fn reject_copy(log_tree: &LogTree, name: &str) -> io::Result<St
 }
 
 impl Control {
-    /// Waits until this node was removed from its cluster, and that is durable; answers the text
+    /// Waits until this node has been removed from its cluster and that fact is durable. Returns the message
     /// for the operator.
     pub async fn removed(&self) -> String {
         let mut removed = self.0.removed.subscribe();
         let told = removed.wait_for(Option::is_some).await;
         match told.ok().and_then(|told| told.clone()) {
             Some(why) => why,
-            // The node ended without.
+            // The node shut down without being removed.
             None => std::future::pending().await,
         }
     }
 }
 
 impl Inner {
-    /// Whether this node has left, by a map.
+    /// Returns whether `map` lists this node as removed.
     pub(super) fn has_left(&self, map: &Map) -> bool {
         map.nodes.get(&self.me).is_some_and(|row| row.state == NodeState::Left)
     }
 
-    /// Whether another folder with this store was registered since this node was started, by a map.
+    /// Returns whether `map` shows that another directory with this store was registered since this node
+    /// started.
     pub(super) fn is_overtaken(&self, map: &Map) -> bool {
         map.nodes
             .get(&self.me)
             .is_some_and(|row| !self.lives.knows(row.info.life) && self.lives.is_recent(Some(row.info.epoch)))
     }
 
-    /// This store has left for good, or `is_copy`: notes it, then says so.
+    /// Durably records that this store was removed or, with `is_copy`, superseded, and then publishes that.
     pub(super) async fn mark_removed(&self, is_copy: bool) {
         let removed = Removed { name: self.info.name.clone(), is_copy };
         while self.removed.borrow().is_none() {
@@ -116,7 +121,7 @@ impl Inner {
         }
     }
 
-    /// Asks nodes that are silent whether this one was removed: one after the other, as long as there are any.
+    /// Asks the silent nodes in turn whether this node was removed, for as long as any are silent.
     pub(super) async fn ask_unresponsive(self: Arc<Inner>) {
         for round in 0_usize.. {
             tokio::time::sleep(ASK_EVERY).await;
@@ -141,7 +146,7 @@ impl Inner {
         }
     }
 
-    /// Whether the store of a node that starts is in use, as far as this one knows.
+    /// Returns what this node knows about whether the store of a starting node is in use.
     pub(super) fn usage(&self, store: StoreId, lives: &[u64], map: &Map) -> Usage {
         let Some(row) = map.nodes.get(&store) else {
             return Usage::unknown(self.me);
@@ -163,7 +168,7 @@ impl Inner {
         }
     }
 
-    /// What this node knows of another one's store.
+    /// Returns whether `store` is a member, was removed, or is unknown according to `map`.
     pub(super) fn known(&self, store: StoreId, map: &Map) -> Known {
         match map.nodes.get(&store).map(|row| row.state) {
             Some(NodeState::Left) => Known::Left,

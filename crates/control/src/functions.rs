@@ -1,4 +1,4 @@
-//! Changes of the libraries of functions, which the cluster map has.
+//! Changes to the function libraries, which are stored in the cluster map.
 
 use super::{Control, ControlError, Inner};
 use crate::change::{Answers, Applied, Change};
@@ -7,7 +7,7 @@ use crate::pieces::PIECE_BYTES;
 use kvorum_catalog::functions::FunctionsChange;
 
 impl Control {
-    /// Changes the libraries of functions. Answers their version.
+    /// Changes the function libraries and returns their new version.
     ///
     /// # Errors
     /// As [`Control::change`].
@@ -36,7 +36,7 @@ impl Inner {
         }
     }
 
-    /// Brings the libraries that this store had before there was a cluster.
+    /// Copies the libraries that this store had in standalone mode into the cluster map.
     pub(super) async fn bring_functions(&self, map: &Map) {
         if self.has_functions_for(map) {
             let change = FunctionsChange::Found(self.functions.clone());
@@ -46,7 +46,7 @@ impl Inner {
         }
     }
 
-    /// Whether the store had libraries before there was a cluster, which never had any.
+    /// Returns whether the store had libraries in standalone mode and the cluster has never had any.
     pub(super) fn has_functions_for(&self, map: &Map) -> bool {
         map.is_founded() && map.functions.is_untouched() && !self.functions.is_untouched()
     }

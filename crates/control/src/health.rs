@@ -6,7 +6,7 @@ use kvorum_catalog::ShardId;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 
-/// What the heartbeats of all nodes say, as one node has received them.
+/// The health of the cluster according to the heartbeats that one node has received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
     /// Whether a majority of the control plane's voters is running.

@@ -1,4 +1,5 @@
-//! What a node tells the control plane: heartbeats, and what the members of its shards noticed. Nothing here is a decision.
+//! The information that a node sends to the control plane: heartbeats, and reports from its shard replicas.
+//! No decisions are made here.
 
 use crate::clocks::Told;
 use crate::decommission::Remaining;
@@ -9,77 +10,79 @@ use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Reports in one heartbeat; what does not fit follows when the map has settled the first ones.
+/// The maximum number of reports in one heartbeat. The rest follow once the map has resolved the first ones.
 pub(crate) const HEARTBEAT_REPORTS_MAX: usize = 4096;
 
-/// After so long without a repetition a missed leader counts as heard again, and a request as withdrawn.
+/// A missing-leader report or a nomination request expires unless it is repeated within this time.
 pub(crate) const REPORT_LIFE_MICROS: u64 = 600_000;
 
-/// What the members of this node's shards have to say. Cheap to make, may be repeated at will.
+/// A report from this node or one of its replicas. Reports are cheap and may be repeated freely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
 pub enum Report {
-    /// The own member leads in this epoch. Repeated by itself until the map knows.
+    /// The local replica leads in this epoch. The report is resent automatically until the map reflects it.
     Led { shard: ShardId, epoch: Epoch },
-    /// The own member wants a nomination with an epoch above `above`. Repeat it while it holds: it ends
-    /// `REPORT_LIFE_MICROS` after the last time.
+    /// The local replica requests a nomination with an epoch above `above`. Repeat the report while it
+    /// applies: it expires `REPORT_LIFE_MICROS` after the last time.
     Wants { shard: ShardId, above: Epoch, why: Ask },
-    /// The leader of this epoch is silent to the own member, which holds everything up to `at` (zero: not known). Only of shards that have
-    /// something in flight: idle ones are silent. Repeat it while it holds.
+    /// The local replica has lost contact with the leader of this epoch, and holds everything up to `at`
+    /// (zero if unknown). Only for shards with work in flight, because idle ones send nothing. Repeat the
+    /// report while it applies.
     LeaderMissing { shard: ShardId, epoch: Epoch, at: OpId },
-    /// The leader of this epoch found that this learner holds all that it needs to become a member.
+    /// The leader of this epoch has found that this learner has caught up and can become a member.
     LearnerReady { shard: ShardId, epoch: Epoch, store: StoreId },
-    /// How long the own store's last syncs took, and whether it takes no writes (poisoned, full).
+    /// The recent sync latency of the local store, and whether it rejects writes (poisoned or full).
     #[serde(rename = "Disk")]
     StoreState { sync_micros: u64, halted: bool },
-    /// What the own node has of available namespaces, while it is being removed.
+    /// The data of available namespaces that this node still holds while it is being decommissioned.
     #[serde(rename = "Keeping")]
     Remaining(Option<Remaining>),
-    /// Whether a member of this node is being brought up to what the others have.
+    /// Whether a replica on this node is catching up.
     Behind(bool),
-    /// What is wrong with this node, for people who look at another one.
+    /// The problems of this node, so that the status pages of other nodes can show them.
     Problems(Vec<Problem>),
     /// The state of this node's replicas.
     Replicas(ReplicaReport),
 }
 
-/// A heartbeat: all of a node's state that matters to the control plane. Each replaces the one before, so a lost one is harmless.
+/// The complete state of a node, as far as the control plane needs it. Each heartbeat replaces the previous
+/// one, so losing one is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
-    /// Drawn at every start.
+    /// A random number chosen at every start.
     pub boot: u64,
-    /// Rising within a boot: an overtaken heartbeat is dropped.
+    /// Increases within one `boot`. A heartbeat that arrives out of order is dropped.
     pub number: u64,
-    /// Whom this node hears.
+    /// The nodes whose heartbeats the sender receives.
     pub hears: Vec<StoreId>,
     pub sync_micros: u64,
-    /// How long it takes until an entry of the control plane's log is durable there.
+    /// The time that the sender takes to make an entry of the control plane's log durable.
     #[serde(default)]
     pub control_sync_micros: u64,
-    /// Its store takes no writes: it should lead nothing.
+    /// Whether the sender's store rejects writes, in which case it should lead nothing.
     #[serde(default)]
     pub halted: bool,
-    /// It is receiving what the others have: a shard that it were to lead would be unavailable
-    /// until then.
+    /// Whether the sender is catching up. A shard that it was to lead would be unavailable until it has
+    /// finished.
     #[serde(default)]
     pub behind: bool,
     pub map_version: u64,
     #[serde(default)]
     pub problems: Vec<Problem>,
-    /// While it is being removed.
+    /// The data still to be handed off, while the sender is being decommissioned.
     #[serde(default, rename = "keeping")]
     pub remaining: Option<Remaining>,
-    /// Earlier releases do not say what their clocks say.
+    /// The sender's clock readings. Earlier releases do not send them.
     #[serde(default)]
     pub clock: Option<Told>,
     pub reports: Vec<Report>,
-    /// Whether its release can follow a map with users.
+    /// Whether the sender's release can apply a map with users.
     #[serde(default)]
     pub knows_users: bool,
-    /// The version of the protocol that it speaks; nodes of version 1 don't say.
+    /// The sender's protocol version. Nodes of version 1 omit it.
     #[serde(default)]
     pub protocol: u16,
-    /// Whether its release can follow a map with namespaces that have a largest size.
+    /// Whether the sender's release can apply a map with namespaces that have a maximum size.
     #[serde(default)]
     pub knows_max_size: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -91,7 +94,7 @@ pub(crate) struct Heartbeat {
     pub replicas: ReplicaReport,
 }
 
-/// The reports of this node that the map has not settled yet.
+/// The reports of this node that the map does not reflect yet.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     led: BTreeMap<ShardId, Epoch>,
@@ -107,7 +110,7 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Takes a report in at `now` (microseconds). Answers whether it is worth a heartbeat at once.
+    /// Adds a report at `now` (microseconds). Returns whether a heartbeat should be sent immediately.
     pub(crate) fn add(&mut self, report: &Report, now: u64) -> bool {
         match *report {
             Report::Led { shard, epoch } => self.led.insert(shard, epoch) != Some(epoch),
@@ -146,32 +149,32 @@ impl Reports {
         }
     }
 
-    /// The latency of the own disk, as last reported.
+    /// The sync latency of the local disk, as last reported.
     pub(crate) fn sync_micros(&self) -> u64 {
         self.sync_micros
     }
 
-    /// Whether the own store takes no writes, as last reported.
+    /// Whether the local store rejects writes, as last reported.
     pub(crate) fn halted(&self) -> bool {
         self.halted
     }
 
-    /// What the own node has of available namespaces, as last reported.
+    /// The data of available namespaces that this node still holds, as last reported.
     pub(crate) fn remaining(&self) -> Option<Remaining> {
         self.remaining.clone()
     }
 
-    /// Whether a member of this node is being brought up to what the others have, as last reported.
+    /// Whether a replica on this node is catching up, as last reported.
     pub(crate) fn behind(&self) -> bool {
         self.behind
     }
 
-    /// What is wrong with this node, as last reported.
+    /// The problems of this node, as last reported.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         self.problems.clone()
     }
 
-    /// Drops what the map has by now, what is out of date, and what was not repeated.
+    /// Drops the reports that the map now reflects, that are outdated, or that were not repeated in time.
     pub(crate) fn prune(&mut self, map: &Map, now: u64) {
         let epoch_of = |shard: &ShardId| map.shards.get(shard).map(|row| row.register.epoch());
         self.led.retain(|shard, epoch| {
@@ -192,7 +195,7 @@ impl Reports {
         });
     }
 
-    /// What goes into the next heartbeat: the urgent first.
+    /// Returns the reports for the next heartbeat, most urgent first.
     pub(crate) fn list(&self) -> Vec<Report> {
         let wants = self.wants.iter().map(|(&shard, &(above, why, _))| Report::Wants { shard, above, why });
         let missing =

@@ -1,4 +1,4 @@
-//! Measures how long votes take, and sets openraft's clock by it.
+//! Measures how long votes take, and scales openraft's timeouts accordingly.
 
 use super::Inner;
 use crate::pace::{Pace, need_micros};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Inner {
-    /// Looks how long things take, and goes by it.
+    /// Updates the timeouts from the current sync and round-trip times.
     pub(super) fn keep_pace(&self) {
         let (metrics, is_founded, now) = (self.raft.metrics(), self.map().is_founded(), self.now());
         let (voters, term): (Vec<StoreId>, u64) = {
@@ -25,12 +25,12 @@ impl Inner {
         };
         let need = need_micros(self.log_tree.sync_micros(), others, voters.len());
         self.need_micros.store(need, Relaxed);
-        // Another chance in each term: whom one election kept apart the next one brings together.
+        // Draw a new random factor in each term, so that a failed election does not repeat.
         let chance = xxh3_64(&[self.boot.to_le_bytes(), term.to_le_bytes()].concat());
         Pace::of(need, chance as f64 / u64::MAX as f64).keep();
     }
 
-    /// How long an answer may take now, of which it was thought that it takes `at_most`. For any thread.
+    /// Returns the timeout `at_most`, extended for the current latencies. May be called from any thread.
     pub(super) fn time_limit(&self, at_most: Duration) -> Duration {
         Pace::of(self.need_micros.load(Relaxed), 0.0).time_limit(at_most)
     }

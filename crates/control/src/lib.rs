@@ -1,9 +1,10 @@
-//! The control plane: which nodes belong to the cluster, which keep and which lead a shard. See
-//! `docs/control-plane.md`.
+//! The control plane: decides which nodes belong to the cluster, and which of them store and lead each shard.
+//! See `docs/control-plane.md`.
 //!
-//! A small Raft group (openraft, named nowhere else) keeps the [`Map`]. Everything that is decided is decided by functions without clock, socket
-//! or disk: what a change does to the map (`apply`), who lives (`detector`), what is to be changed (`planner`, `voters`). This file and
-//! `shell` only carry in and out.
+//! A small Raft group (openraft, which no other crate uses) maintains the [`Map`]. All decisions are made by
+//! functions that use no clock, socket or disk: how a change affects the map (`apply`), which nodes are alive
+//! (`detector`), and what should change (`planner`, `voters`). This file and `driver` only pass their inputs
+//! and outputs.
 #![forbid(unsafe_code)]
 
 mod admission;
@@ -95,29 +96,29 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use whereabouts::Moved;
 
-/// What a control plane is made of.
+/// The dependencies and settings needed to start a control plane.
 pub struct ControlParts {
-    /// Holds the log of the control plane, and the node's notes of itself.
+    /// Holds the log of the control plane, and the node's records about itself.
     pub store: Store,
     /// Carries calls and heartbeats to other nodes.
     pub links: Arc<dyn Links>,
-    /// Measures silence and time limits: never goes back.
+    /// A monotonic clock, used to measure silence and timeouts.
     pub clock: Arc<dyn Clock>,
-    /// The node's time, which goes by the clocks of the others if this one's is wrong.
+    /// The node's time, which follows the clocks of the other nodes if the local one is wrong.
     pub time: Arc<Time>,
-    /// The store of this node: what it is called in the map.
+    /// The id of this node's store, which identifies it in the map.
     pub me: StoreId,
-    /// Drawn at this start.
+    /// A random number chosen at this start.
     pub boot: u64,
-    /// What this node tells the others of itself.
+    /// The name, addresses and other details that this node announces.
     pub info: NodeInfo,
-    /// How this node gets into a cluster if it is in none yet.
+    /// How this node finds a cluster if it does not belong to one yet.
     pub bootstrap: Bootstrap,
-    /// An operator says that this node takes the place of another one, which is gone for good.
+    /// Whether an operator has declared that this node replaces one that is permanently gone.
     pub replaces: bool,
-    /// What the first map of a new cluster says of namespaces. Those that hold something are active.
+    /// The namespaces that a new cluster begins with. Namespaces that hold data are active.
     pub namespaces: BTreeMap<u16, NamespaceRow>,
-    /// The libraries of functions that a new cluster begins with.
+    /// The function libraries that a new cluster begins with.
     pub functions: Libraries,
     /// The users that a new cluster begins with.
     pub users: Users,
@@ -129,19 +130,19 @@ pub struct ControlParts {
     pub stress: bool,
 }
 
-/// A node's part of the control plane. Clones are handles of the same one.
+/// A node's instance of the control plane. Clones are handles to the same instance.
 #[derive(Clone)]
 pub struct Control(Arc<Inner>);
 
 struct Inner {
     me: StoreId,
     boot: u64,
-    /// It leads the log, and waits until another one does.
+    /// Whether this node is the Raft leader and is waiting for another node to take over.
     yields: AtomicBool,
     info: NodeInfo,
     replaces: bool,
     lives: Lives,
-    /// The leader that was told of this life: one of an earlier release keeps none.
+    /// The leader with which this life was registered. A leader of an earlier release does not store lives.
     registered_at: Mutex<Option<StoreId>>,
     namespaces: BTreeMap<u16, NamespaceRow>,
     functions: Libraries,
@@ -151,7 +152,7 @@ struct Inner {
     time: Arc<Time>,
     clocks: Mutex<Clocks>,
     compared: Mutex<Compared>,
-    /// It has compared its clock with those of more than half of all nodes in this life.
+    /// Whether the clocks of a majority of all nodes have been compared since this node started.
     knows_clocks: AtomicBool,
     zone: String,
     stress: bool,
@@ -163,23 +164,22 @@ struct Inner {
     log_tree: Arc<log_tree::LogTree>,
     raft: Raft,
     maps: watch::Receiver<Arc<Map>>,
-    /// Holds the channel of maps open until this control plane is shut down. openraft stops for
-    /// good when the store fails it, and drops its end; the node's shards continue with the last
-    /// map.
+    /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
+    /// its sender, but the node's shards continue with the last map.
     told: Mutex<Option<watch::Sender<Arc<Map>>>>,
     reports: Mutex<Reports>,
     detector: Mutex<Detector>,
-    /// Where nodes were found that are not where the map says.
+    /// The nodes that were found at an address other than the one in the map.
     moved: Mutex<BTreeMap<StoreId, Moved>>,
     /// The state of the node before it has a map.
     arrival: Mutex<bootstrap::Arrival>,
-    /// Why this node can't be part of the cluster, for people; told until it changes.
+    /// The human-readable reason why this node cannot be part of the cluster, published until it changes.
     trouble: watch::Sender<Option<String>>,
-    /// What to tell people once this node was removed from its cluster.
+    /// The message for the operator, once this node has been removed from its cluster.
     removed: watch::Sender<Option<String>>,
-    /// How long a majority takes to make something durable, as far as this node knows.
+    /// The estimated time that a majority takes to make an entry durable.
     need_micros: AtomicU64,
-    /// Numbers of proposals and heartbeats.
+    /// The counters that number proposals and heartbeats.
     proposals: AtomicU64,
     heartbeats: AtomicU64,
     heartbeat_now: Notify,
@@ -194,40 +194,40 @@ pub struct ControlStatus {
     pub map: Arc<Map>,
     /// The store of this node.
     pub me: StoreId,
-    /// The raft leader, as far as this node knows.
+    /// The Raft leader, as far as this node knows.
     pub leader: Option<StoreId>,
-    /// The control plane's raft term.
+    /// The control plane's Raft term.
     pub term: u64,
     /// All nodes of the map, by their stores.
     pub nodes: BTreeMap<StoreId, NodeStatus>,
-    /// Why this node can't be part of the cluster, or why its control plane is halted.
+    /// The reason why this node cannot be part of the cluster, or why its control plane is halted.
     pub trouble: Option<String>,
 }
 
 /// A node, as this one sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// As operators call it.
+    /// The name by which operators refer to the node.
     pub name: String,
-    /// By the map.
+    /// The node's state in the map.
     pub state: NodeState,
-    /// Its zone, by its last heartbeat; empty if it has none or has not been heard.
+    /// The zone in the node's last heartbeat; empty if it has none or has sent no heartbeat.
     pub zone: String,
     /// Whether it votes in the control plane.
     pub votes: bool,
-    /// Whether this node hears it.
+    /// Whether this node receives its heartbeats.
     pub alive: bool,
     /// Time since its last heartbeat; `None` before the first one.
     pub silent_micros: Option<u64>,
-    /// How long its last syncs took, by its last heartbeat.
+    /// The recent sync latency, according to the last heartbeat.
     pub sync_micros: u64,
-    /// Its store takes no writes, by its last heartbeat.
+    /// Whether the node's store rejects writes, according to the last heartbeat.
     pub halted: bool,
-    /// The map that it goes by, by its last heartbeat.
+    /// The version of the node's map, according to the last heartbeat.
     pub map_version: u64,
-    /// What is wrong with it, by its last heartbeat.
+    /// The node's problems, according to the last heartbeat.
     pub problems: Vec<Problem>,
-    /// How far it is, if it is being removed.
+    /// The node's progress, if it is being decommissioned.
     pub leaving: Option<Leaving>,
 }
 
@@ -237,7 +237,7 @@ impl Control {
         self.0.maps.borrow().clone()
     }
 
-    /// What a node is called, for people.
+    /// Returns the name of a node, for messages.
     pub fn name(&self, store: StoreId) -> String {
         decommission::name_of(&self.map(), store)
     }
@@ -247,12 +247,12 @@ impl Control {
         self.0.maps.clone()
     }
 
-    /// Why this node can't be part of the cluster; `None` while all is well.
+    /// Watches the reason why this node cannot be part of the cluster, which is normally `None`.
     pub fn trouble(&self) -> watch::Receiver<Option<String>> {
         self.0.trouble.subscribe()
     }
 
-    /// Tells the control plane what a member noticed. Cheap, never waits.
+    /// Passes a report to the control plane. This is cheap and never waits.
     pub fn report(&self, report: &Report) {
         let now = self.0.now();
         if self.0.reports.lock().add(report, now) {
@@ -260,19 +260,19 @@ impl Control {
         }
     }
 
-    /// What an operator should know before a node is removed; or why it can't be, in the present
-    /// state. `is_reached`: there is a session with it.
+    /// Checks whether a node can be decommissioned now. Returns warnings for the operator, or the reason why
+    /// it cannot. `is_reached` is whether there is a session with the node.
     pub fn may_leave(&self, store: StoreId, is_reached: bool) -> Result<Vec<String>, String> {
         let mut view = self.view();
         if !is_reached {
-            // A heartbeat of a moment ago is the last one.
+            // Without a session the node is down, even if its last heartbeat is recent.
             view.alive.remove(&store);
         }
         decommission::may_leave(&self.map(), &view, store)
     }
 
-    /// What may be lost with a node that is gone for good; or why it can't be removed, in the
-    /// present state.
+    /// Checks whether a permanently lost node can be removed now. Returns descriptions of what may be lost,
+    /// or the reason why it cannot be removed.
     pub fn lost_with(&self, store: StoreId) -> Result<Vec<String>, String> {
         decommission::lost_with(&self.map(), &self.view(), store)
     }
@@ -281,27 +281,27 @@ impl Control {
         self.0.detector.lock().view(self.0.now())
     }
 
-    /// What the nodes' clocks say, compared a moment ago.
+    /// Returns the latest comparison of the nodes' clocks.
     pub fn clocks(&self) -> Compared {
         self.0.compared.lock().clone()
     }
 
-    /// Whether this node knows by now what time it is by the clocks of the others.
+    /// Returns whether this node has compared its clock with those of a majority of nodes.
     pub fn knows_clocks(&self) -> bool {
         self.0.knows_clocks.load(Relaxed)
     }
 
-    /// Whether a node is heard by this one.
+    /// Returns whether `store` is this node, or this node receives its heartbeats.
     pub fn is_alive(&self, store: StoreId) -> bool {
         store == self.0.me || self.0.detector.lock().is_alive(store, self.0.now())
     }
 
-    /// Whether another node is heard whose store takes writes, by its own word.
+    /// Returns whether a node is alive and reports that its store accepts writes.
     pub fn takes_writes(&self, store: StoreId) -> bool {
         self.is_alive(store) && !self.0.detector.lock().vital(store, self.0.now()).halted
     }
 
-    /// Whether all nodes that are heard go by this version of the map, or a newer one.
+    /// Returns whether all live nodes have this version of the map, or a newer one.
     pub fn all_follow(&self, version: u64) -> bool {
         let (map, now) = (self.map(), self.0.now());
         let detector = self.0.detector.lock();
@@ -312,7 +312,7 @@ impl Control {
             })
     }
 
-    /// A heartbeat came in.
+    /// Handles an incoming heartbeat.
     pub fn handle_message(&self, from: StoreId, body: &[u8]) {
         match decode::<Heartbeat>(body) {
             Ok(heartbeat) => {
@@ -336,7 +336,7 @@ impl Control {
         }
     }
 
-    /// A call came in from a peer.
+    /// Handles a call from a peer.
     pub async fn handle_call(&self, from: StoreId, body: &[u8]) -> Result<Bytes, String> {
         if !self.0.listens_to(from) {
             return Err(format!("{from} is not known here yet"));
@@ -360,7 +360,7 @@ impl Control {
         }
     }
 
-    /// A question came in, from a node that may not be known.
+    /// Handles a question from a node that may not be a member.
     pub async fn handle_question(&self, body: &[u8]) -> Result<Bytes, String> {
         match decode(body)? {
             Question::MayReplace { name } => {
@@ -386,7 +386,7 @@ impl Control {
         }
     }
 
-    /// The present state.
+    /// Returns the current state.
     pub fn status(&self) -> ControlStatus {
         let map = self.map();
         let metrics = self.0.raft.metrics().borrow().clone();
@@ -425,7 +425,7 @@ impl Control {
         }
     }
 
-    /// Stops the node's part of the control plane. The others go on.
+    /// Stops this node's instance of the control plane. The other nodes continue.
     pub async fn shutdown(&self) {
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
         tasks.iter().for_each(JoinHandle::abort);
@@ -441,7 +441,7 @@ impl Control {
 }
 
 impl Inner {
-    /// Microseconds of the clock that detector and reports go by.
+    /// Returns the monotonic time in microseconds, as used by the detector and the reports.
     fn now(&self) -> u64 {
         u64::try_from(self.clock.monotonic().as_micros()).unwrap_or(u64::MAX)
     }
@@ -450,8 +450,8 @@ impl Inner {
         self.maps.borrow().clone()
     }
 
-    /// Whose calls are accepted: nodes of the map, nodes that this one met while it joined, and a
-    /// node with a newer map, which may have joined while this one was away.
+    /// Returns whether calls from `from` are accepted. They are from nodes in the map, nodes that this one
+    /// met while it joined, and a node with a newer map, which may have joined while this one was down.
     fn listens_to(&self, from: StoreId) -> bool {
         let map = self.map();
         let is_ahead = || self.ahead.borrow().is_some_and(|(store, _)| store == from);

@@ -1,9 +1,10 @@
-//! Each start of a store is a *life* of its own, with a number that is drawn at random. The folder notes its lives, the map has the one that was registered last.
+//! Detects copied data directories. Each start of a store is a *life*, identified by a random number. The
+//! directory records its lives, and the map holds the one that was registered last.
 //!
-//! A copied data folder has the store id, the log and the votes of the first one. If both were in
-//! use, the store would vote twice, and one of them would have acknowledged what the other does not
-//! have. Their lives tell them apart: a folder that finds a life in the map that it does not know
-//! has been overtaken by another folder, for good.
+//! A copied data directory has the store id, the log and the votes of the original. If both were in use, the
+//! store would vote twice, and one of them would acknowledge writes that the other does not have. Their lives
+//! distinguish them: a directory that finds an unknown life in the map has been permanently superseded by
+//! another directory.
 
 use crate::log_tree::{LIVES, LogTree};
 use crate::map::Life;
@@ -15,34 +16,35 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Lives that a folder stores: many only if starts follow each other without a cluster.
+/// The maximum number of lives that a directory stores. It is reached only by many starts in a row without a
+/// cluster.
 const LIVES_MAX: usize = 1024;
 
-/// Lives that stay known once a later one is registered. A node that starts replays the control log, and sees maps that have an earlier one; so does a peer that
-/// was away.
+/// The number of lives that are kept once a later one is registered. A starting node replays the control log
+/// and sees maps with earlier lives, and so does a peer that was down.
 const FORMER_LIVES: usize = 64;
 
-/// What the store keeps.
+/// The record persisted in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Noted {
-    /// Which folder this is: a copy of it is another one.
+    /// Identifies the directory. A copy has a different id.
     #[serde(rename = "place")]
     folder_id: String,
-    /// The life that was registered last, as far as it knows, some before it, and all since.
+    /// The last life known to be registered, some before it, and all after it.
     lives: Vec<u64>,
-    /// The last one came to an end in order: the folder has all that was acknowledged.
+    /// Whether the last life ended with a clean shutdown, so that the directory has all acknowledged writes.
     #[serde(default)]
     is_whole: bool,
 }
 
-/// The lives of a store in this folder.
+/// The lives of the store in this directory.
 #[derive(Debug)]
 pub(super) struct Lives {
-    /// This one.
+    /// The current life.
     pub(super) own: u64,
-    /// The folder was copied, or moved to another file system, since the last life.
+    /// Whether the directory was copied, or moved to another file system, since the last life.
     pub(super) is_copy: bool,
-    /// It was so after a life that came to an end in order.
+    /// Whether the last life ended with a clean shutdown.
     pub(super) is_whole: bool,
     /// The epoch of this store in its own map, at this start. It rises with every start that the map registers.
     pub(super) registered: Epoch,
@@ -50,7 +52,7 @@ pub(super) struct Lives {
 }
 
 impl Lives {
-    /// Reads what the folder knows. May wait for the disk.
+    /// Reads the lives recorded in the directory. May block on disk I/O.
     pub(super) fn read(log_tree: &LogTree, folder: &Path, own: u64) -> io::Result<Lives> {
         let mut noted: Noted = log_tree.get_json(LIVES)?.unwrap_or_default();
         let folder_id = folder_id_of(folder);
@@ -59,50 +61,50 @@ impl Lives {
         let is_whole = std::mem::replace(&mut noted.is_whole, false);
         noted.folder_id = folder_id;
         if noted.lives.len() == LIVES_MAX {
-            // The first one may be in the map.
+            // Keep the first life, which may be the one in the map.
             noted.lives.remove(1);
         }
         noted.lives.push(own);
         Ok(Lives { own, is_copy, is_whole, registered: Epoch::ZERO, noted })
     }
 
-    /// The first life of a folder.
+    /// Creates the first life of a directory.
     #[cfg(test)]
     pub(super) fn of(own: u64) -> Lives {
         let noted = Noted { lives: vec![own], ..Noted::default() };
         Lives { own, is_copy: false, is_whole: false, registered: Epoch::ZERO, noted }
     }
 
-    /// Whether this folder has lived this life, or nothing is known of it.
+    /// Returns whether `life` is one of this directory's lives, or is unspecified.
     pub(super) fn knows(&self, life: Life) -> bool {
         life.number == 0 || self.noted.lives.contains(&life.number)
     }
 
-    /// Whether a map with this epoch for the store is as recent as the folder's own. An older map may
-    /// name a life that the folder has forgotten, so it proves nothing.
+    /// Returns whether a map with this epoch for the store is as recent as the directory's own. An older map
+    /// may name a life that the directory has forgotten, so it proves nothing.
     pub(super) fn is_recent(&self, epoch: Option<Epoch>) -> bool {
         epoch.is_none_or(|epoch| epoch >= self.registered)
     }
 
-    /// All lives that this folder knows of.
+    /// Returns all lives that this directory has recorded.
     pub(super) fn all(&self) -> &[u64] {
         &self.noted.lives
     }
 
-    /// What the map is to say of this life, after another one.
+    /// Returns the value to register in the map for the current life, as the successor of `before`.
     pub(super) fn after(&self, before: Life) -> Life {
         if before.number == self.own { before } else { Life { number: self.own, after: before.number } }
     }
 
-    /// Notes this life: before the node takes part in anything.
+    /// Durably records the current life. Must be called before the node takes part in anything.
     pub(super) async fn note(&self, log_tree: &LogTree) -> io::Result<()> {
         let mut batch = Batch::new();
         log_tree.put_json(&mut batch, LIVES, &self.noted)?;
         log_tree.write_synced(&batch).await
     }
 
-    /// Notes that this life, which is registered if `is_registered`, came to an end in order. Waits for nothing: without the note the folder is taken for one
-    /// that lacks something once it is copied.
+    /// Records a clean shutdown. `is_registered` is whether the map has the current life. Does not wait for a
+    /// sync: if the record is lost, a copy of the directory is merely treated as possibly incomplete.
     pub(super) fn note_end(&self, log_tree: &LogTree, is_registered: bool) -> io::Result<()> {
         let all = &self.noted.lives;
         let dropped = if is_registered { all.len().saturating_sub(FORMER_LIVES) } else { 0 };
@@ -113,7 +115,8 @@ impl Lives {
     }
 }
 
-/// Tells a folder from its copies: by its number in the file system, and by its birth, which no program that copies can set. Empty if that can't be said.
+/// Returns an id that distinguishes a directory from its copies: its inode number and its creation time,
+/// which copy tools cannot set. The id is empty if it cannot be determined.
 fn folder_id_of(folder: &Path) -> String {
     let Ok(found) = std::fs::metadata(folder) else { return String::new() };
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
@@ -156,7 +159,8 @@ mod tests {
         crate::test_network::copy_folder(first.path(), copy.path());
         let (store, _, lives) = read(copy.path(), 7);
         assert!(lives.is_copy && lives.is_whole);
-        // A folder that had forgotten 5 took the map of then, which the log is replayed from, for that of another folder.
+        // Regression test: a directory that had forgotten life 5 mistook the old map, from which the log is
+        // replayed, for that of another directory.
         assert_eq!(lives.all(), [5, 6, 7]);
         store.close().unwrap();
     }

@@ -1,4 +1,5 @@
-//! The log and the vote, for openraft: written to the engine, read from memory. The log is short, because it is purged behind snapshots.
+//! openraft's storage for the log and the vote. Writes go to the engine, and reads are served from memory.
+//! The log stays short, because it is purged after each snapshot.
 
 use crate::change::Change;
 use crate::log_tree::{COMMITTED, LogTree, PURGED, VOTE, damaged, log_key};
@@ -13,13 +14,14 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-/// Entries of one answer to a reader.
+/// The maximum number of entries returned by one limited read.
 const READ_ENTRIES_MAX: u64 = 64;
 
-/// Bytes of long changes in one answer, unless one entry alone has more: heartbeats wait for it to arrive.
+/// The maximum bytes of large changes in one limited read, unless a single entry has more. Raft heartbeats
+/// are delayed until these entries have arrived.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// The log. Clones are readers of the same one.
+/// The Raft log. Clones are readers of the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log_tree: Arc<LogTree>,
@@ -35,7 +37,7 @@ struct Log {
 }
 
 impl LogStore {
-    /// Reads the log. May wait for the disk.
+    /// Loads the log. May block on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>) -> io::Result<LogStore> {
         let purged: Option<LogId> = log_tree.get_json(PURGED)?;
         let mut expected = None;
@@ -55,12 +57,12 @@ impl LogStore {
         Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)) })
     }
 
-    /// All entries that there are.
+    /// Returns all entries that have not been purged.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         self.log.lock().entries.values().cloned().collect()
     }
 
-    /// The last entry, also if it has been purged.
+    /// Returns the id of the last entry, even if it has been purged.
     pub(crate) fn last_id(&self) -> Option<LogId> {
         let log = self.log.lock();
         log.entries.last_key_value().map(|(_, entry)| entry.log_id).or(log.purged)
@@ -85,14 +87,14 @@ impl LogStore {
         counts && covers(committed) && at(id.index).is_some_and(|own| own != *id)
     }
 
-    /// Whether the log was ever begun, here or by another node.
+    /// Returns whether the log was ever initialized, by this node or another.
     pub(crate) fn has_begun(&self) -> bool {
         let log = self.log.lock();
         !log.entries.is_empty() || log.purged.is_some()
     }
 }
 
-/// Bytes of the pieces of long changes in an entry; others are short.
+/// Returns the total size of the pieces of large changes in an entry. All other changes are small.
 fn long_bytes(entry: &Entry) -> usize {
     let EntryPayload::Normal(proposal) = &entry.payload else { return 0 };
     let of_change = |change: &Change| if let Change::Piece { text, .. } = change { text.len() } else { 0 };
@@ -154,8 +156,8 @@ impl RaftLogStorage<Types> for LogStore {
         let failed = failed(ErrorSubject::Store, ErrorVerb::Write);
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, COMMITTED, &committed).map_err(&failed)?;
-        // Only a node that starts while all others are down loses something by a crash here: it
-        // then has a map a little older.
+        // No sync is needed. After a crash, a node that starts while all others are down merely has a
+        // slightly older map.
         drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
         self.log.lock().committed = committed;
         Ok(())
@@ -210,7 +212,7 @@ impl RaftLogStorage<Types> for LogStore {
             let gone = log.entries.range(..=log_id.index);
             gone.for_each(|(index, _)| self.log_tree.delete(&mut batch, &log_key(*index)));
         }
-        // What a crash brings back is purged again.
+        // No sync is needed: entries that reappear after a crash are purged again.
         drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
         let mut log = self.log.lock();
         log.entries = log.entries.split_off(&(log_id.index + 1));

@@ -1,4 +1,4 @@
-//! Where the control plane keeps its log, vote and snapshots: a tree of the engine.
+//! The engine tree in which the control plane stores its log, vote and snapshots.
 //!
 //! ```text
 //! log/ index (u64, big-endian)   an entry, as JSON
@@ -30,24 +30,24 @@ pub(crate) const LIVES: &[u8] = b"lives";
 pub(crate) const DIVERGED: &[u8] = b"diverged";
 const LOG: &[u8] = b"log/";
 
-/// How long to wait before a write is tried again that a full disk refused.
+/// The delay before a write is retried after the disk was full.
 const DISK_FULL_WAIT: Duration = Duration::from_millis(200);
 
-/// The tree, and the store that it is in.
+/// The control plane's tree, and the store that contains it.
 pub(crate) struct LogTree {
     store: Store,
     tree: Tree,
     /// The version of the last write: the tree keeps only the newest of each key.
     version: AtomicU64,
-    /// How long the last syncs took, in microseconds.
+    /// The recent sync latency, in microseconds.
     sync_micros: AtomicU64,
 }
 
-/// Whether the store belongs to a cluster, or is about to. May wait for the disk.
+/// Returns whether the store belongs to a cluster, or is about to. May block on disk I/O.
 pub fn has_something(store: &Store) -> kvorum_engine::Result<bool> {
     let Some(tree) = store.find_tree(TREE) else { return Ok(false) };
     for entry in tree.range(.., &View::newest(), Direction::Forward)? {
-        // Each start is noted, also of a node that found no cluster.
+        // Every start is recorded under `LIVES`, even if the node found no cluster.
         if entry?.0 != LIVES {
             return Ok(true);
         }
@@ -55,7 +55,8 @@ pub fn has_something(store: &Store) -> kvorum_engine::Result<bool> {
     Ok(false)
 }
 
-/// A value of the store of a node that may never have belonged to a cluster. May wait for the disk.
+/// Reads a JSON value without creating the tree, for a store that may never have belonged to a cluster. May
+/// block on disk I/O.
 pub(crate) fn find_json<T: DeserializeOwned>(store: &Store, key: &[u8]) -> io::Result<Option<T>> {
     match store.find_tree(TREE) {
         Some(_) => LogTree::open(store)?.get_json(key),
@@ -70,7 +71,8 @@ impl LogTree {
         for entry in tree.range(.., &View::newest(), Direction::Forward).map_err(io::Error::other)? {
             version = version.max(entry.map_err(io::Error::other)?.1.version);
         }
-        // Deleted keys may have had higher versions; none comes near in one run.
+        // Deleted keys may have had higher versions, but one run never uses enough versions to close this
+        // gap.
         let version = AtomicU64::new(version + VERSIONS_APART);
         Ok(LogTree { store: store.clone(), tree, version, sync_micros: AtomicU64::new(0) })
     }
@@ -90,18 +92,18 @@ impl LogTree {
         batch.delete(&self.tree, key, version, Attributes::default());
     }
 
-    /// Reads a value. May wait for the disk.
+    /// Reads a value. May block on disk I/O.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<bytes::Bytes>> {
         let found = self.tree.get(key, &View::newest()).map_err(io::Error::other)?;
         Ok(found.filter(|found| found.is_value()).map(|found| found.value))
     }
 
-    /// Reads a JSON value. May wait for the disk.
+    /// Reads a JSON value. May block on disk I/O.
     pub(crate) fn get_json<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.get(key)?.map(|bytes| decode(key, &bytes)).transpose()
     }
 
-    /// The log's entries in order. May wait for the disk.
+    /// Returns the log's entries in order. May block on disk I/O.
     pub(crate) fn entries<T: DeserializeOwned>(&self) -> io::Result<Vec<(u64, T)>> {
         let range = self.tree.prefix(LOG, &View::newest(), Direction::Forward).map_err(io::Error::other)?;
         let mut entries = Vec::new();
@@ -117,12 +119,14 @@ impl LogTree {
         Ok(entries)
     }
 
-    /// Writes a batch, waiting as long as the store is busy or its disk full: raft stops for good at the first error it sees, and both pass.
+    /// Writes a batch, retrying while the store is busy or its disk is full. Both conditions are temporary,
+    /// but openraft stops permanently at the first error that it sees.
     pub(crate) async fn write(&self, batch: &Batch, durability: Durability) -> io::Result<Commit> {
         let mut told = false;
         loop {
             let written = match self.store.write(batch, durability) {
-                // It decides also about a cluster whose disks are full.
+                // Use the reserved space: the control plane must keep working in a cluster whose disks are
+                // full.
                 Err(Error::DiskFull { .. }) => self.store.write_reserved(batch, durability),
                 written => written,
             };
@@ -142,7 +146,7 @@ impl LogTree {
         }
     }
 
-    /// Writes a batch if the store takes it now.
+    /// Writes a batch without retrying or syncing.
     pub(crate) fn write_once(&self, batch: &Batch) -> io::Result<()> {
         self.store.write(batch, Durability::Written).map(drop).map_err(io::Error::other)
     }
@@ -156,23 +160,24 @@ impl LogTree {
         waited.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    /// Something that was written at that moment is durable now.
+    /// Records the latency of a write that started at `began` and has just become durable.
     pub(crate) fn synced(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        // A slow one counts at once, quick ones have to come again.
+        // A slow sync raises the estimate at once, while fast ones lower it gradually.
         let seen = |before: u64| Some(took.max(before / 4 * 3));
         let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, seen);
     }
 
-    /// How long syncs take. To be asked every tenth of a second: an idle log does not show whether
-    /// the disk is still slow, so the value decays within minutes.
+    /// Returns the estimated sync latency. Call this about ten times per second: an idle log does not show
+    /// whether the disk is still slow, so each call decays the value, which fades within minutes.
     pub(crate) fn sync_micros(&self) -> u64 {
         let faded = |before: u64| Some(before - before / 256);
         self.sync_micros.fetch_update(Relaxed, Relaxed, faded).unwrap_or_default()
     }
 }
 
-/// Versions between those found at a start and the first one used: more than deletes can have taken since the last snapshot of the tree.
+/// The gap between the highest version found at startup and the first one used. It exceeds the number of
+/// versions that deletes can have used since the last snapshot of the tree.
 const VERSIONS_APART: u64 = 1 << 32;
 
 /// The key of a log entry.
@@ -184,7 +189,7 @@ fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> io::Result<T> {
     serde_json::from_slice(bytes).map_err(|error| damaged(key, &error.to_string()))
 }
 
-/// An error that names the entry.
+/// Returns a corruption error that names the entry.
 pub(crate) fn damaged(key: &[u8], expected: &str) -> io::Error {
     let key = key.escape_ascii();
     io::Error::new(io::ErrorKind::InvalidData, format!("the entry `{key}` of the tree {TREE}: {expected}"))

@@ -1,5 +1,5 @@
-//! The cluster map: nodes, namespaces, and of each shard its members and its leader. It is the
-//! state of the control plane's log: every node that applied the same entries has the same map.
+//! The cluster map: nodes, namespaces, and the members and leader of each shard. It is the state machine of
+//! the control plane's log, so all nodes that have applied the same entries have the same map.
 
 pub(crate) use kvorum_catalog::ShardId;
 use kvorum_catalog::functions::Libraries;
@@ -11,16 +11,17 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Nodes that a map can hold, those included that left: a slot of the hybrid timestamps has 10 bits.
+/// The maximum number of nodes in a map, including removed ones. The node slot of a hybrid timestamp has 10
+/// bits.
 pub(crate) const NODES_MAX: usize = 1024;
 
-/// Copies of a namespace that names no number of its own, if there are as many nodes.
+/// The replication factor of a namespace that sets none, if the cluster has that many nodes.
 pub(crate) const REPLICATION_DEFAULT: u8 = 3;
 
-/// Longest name or address of a node, in bytes.
+/// The maximum length of a node's name or address, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
-/// The name of a cluster: random, drawn when it is founded.
+/// The id of a cluster, derived from the random store ids of its founders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterId(pub u128);
@@ -45,26 +46,26 @@ impl TryFrom<String> for ClusterId {
     }
 }
 
-/// What a node says of itself.
+/// The details that a node announces about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Unique in the cluster. A new store under the name of a node that is gone takes its place.
+    /// The name, unique in the cluster. A new store with the name of a node that is gone replaces that node.
     pub name: String,
     /// `host:port` at which the other nodes reach it.
     pub peer: String,
-    /// `host:port` of the RESP door, as clients reach it; empty: none.
+    /// `host:port` of the RESP listener, as clients reach it; empty if there is none.
     pub resp: String,
-    /// `host:port` of the door for cluster clients, as they reach it; empty: none.
+    /// `host:port` of the listener for Redis Cluster clients, as they reach it; empty if there is none.
     #[serde(default)]
     pub resp_cluster: String,
-    /// `host:port` of the HTTP door, as clients reach it; empty: none.
+    /// `host:port` of the HTTP listener, as clients reach it; empty if there is none.
     pub http: String,
-    /// The highest epoch under which this store ever wrote: epochs given out to it are above.
+    /// The highest epoch in which this store ever wrote. Epochs assigned to it are higher.
     pub epoch: Epoch,
     /// The start of the store that was registered last.
     #[serde(default)]
     pub life: Life,
-    /// The version of the protocol that it speaks, see `protocol`; 0: it does not say, as nodes of version 1.
+    /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
     #[serde(default)]
     pub protocol: u16,
 }
@@ -72,14 +73,15 @@ pub struct NodeInfo {
 /// One start of a store: see `lives`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
-    /// Drawn at random; 0: not known, as of a node of an earlier release.
+    /// A random number; 0 if unknown, as for a node of an earlier release.
     pub number: u64,
-    /// The one that was registered before, as far as this one knows.
+    /// The previously registered life, as far as this one knows.
     pub after: u64,
 }
 
 impl Life {
-    /// Whether it can be registered behind `last`: of two that follow the same one, only the first can.
+    /// Returns whether this life can be registered after `last`. If two lives follow the same one, only the
+    /// first can.
     pub(crate) fn may_follow(self, last: Life) -> bool {
         [self.number, last.number].contains(&0) || [self.number, self.after].contains(&last.number)
     }
@@ -88,21 +90,21 @@ impl Life {
 /// The state of a node in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeState {
-    /// It keeps and leads shards.
+    /// The node stores and leads shards.
     Up,
-    /// It has been unreachable for a while. Its replicas stay members until the grace period ends.
+    /// The node has been unreachable for a while. Its replicas stay members until the grace period ends.
     Down,
-    /// An operator wants it to lead nothing. It keeps what it has, serves and forwards.
+    /// An operator wants the node to lead nothing. It keeps its replicas, and serves and forwards requests.
     Draining,
-    /// An operator removes it from the cluster: it transfers its leadership and its data. This
-    /// can't be undone.
+    /// An operator is removing the node from the cluster: it transfers its leadership and its data. This
+    /// cannot be undone.
     Leaving,
-    /// It will not come back under this store id.
+    /// The node will never return with this store id.
     Left,
 }
 
 impl NodeState {
-    /// How little a node is fit to lead, by its state: of two the one with less leads.
+    /// Ranks the state for the choice of a leader. A node with a lower value is preferred.
     pub fn reluctance(self) -> u8 {
         match self {
             NodeState::Up => 0,
@@ -117,53 +119,53 @@ impl NodeState {
 /// A node's row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRow {
-    /// What the node told of itself when it came, or came back.
+    /// The details that the node announced when it joined or last restarted.
     pub info: NodeInfo,
-    /// The place in hybrid timestamps (10 bits): of one node at a time.
+    /// The node's 10-bit id in hybrid timestamps. Only one node has it at a time.
     pub slot: u16,
-    /// Whether it takes part, or is on its way out.
+    /// The node's membership state.
     pub state: NodeState,
 }
 
 /// A namespace's row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRow {
-    /// Unique among those that are not dropped.
+    /// The name, unique among the namespaces that are not dropped.
     pub name: String,
-    /// As all nodes go by them.
+    /// The settings that all nodes use.
     pub settings: NamespaceSettings,
-    /// Whether it was ever used: only then its shards have members.
+    /// Whether the namespace was ever used. Only then do its shards have members.
     pub active: bool,
-    /// Its data is to be deleted; the number stays taken.
+    /// Whether the namespace was dropped. Its data is deleted, and its id is not reused.
     pub dropped: bool,
 }
 
 impl NamespaceRow {
-    /// Whether it is a numbered database that was made anew, and has this id since.
+    /// Returns whether this is a numbered database that was recreated under the id `id`.
     pub(crate) fn is_database_anew(&self, id: u16) -> bool {
         !self.dropped && id >= BUILT_IN && database_number(&self.name).is_some()
     }
 }
 
-/// Why another replica of a shard was named to lead it.
+/// The reason why another replica was nominated to lead a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaderChange {
-    /// The leader asked for it, or leaders were spread evenly.
+    /// The leader requested the change, or leaders were rebalanced.
     #[default]
     Transfer,
-    /// The leader was silent, or did not get to lead.
+    /// The leader was silent, or the manager failed to become leader.
     Timeout,
-    /// The disk of its node was far slower than those of the others.
+    /// The leader's disk was much slower than those of the other nodes.
     SlowDisk,
 }
 
 impl LeaderChange {
-    /// All of them.
+    /// All variants.
     pub const ALL: [LeaderChange; 3] =
         [LeaderChange::Transfer, LeaderChange::Timeout, LeaderChange::SlowDisk];
 
-    /// As metrics name it.
+    /// Returns the label used in metrics.
     pub fn word(self) -> &'static str {
         match self {
             LeaderChange::Transfer => "transfer",
@@ -190,16 +192,17 @@ pub struct Nomination {
 /// A shard's row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRow {
-    /// Members and epochs, by the rule that keeps two quick changes from losing each other's majority.
+    /// The members and epochs. The register ensures that two changes in quick succession keep overlapping
+    /// majorities.
     pub register: Register,
-    /// `None` before the first one.
+    /// The latest nomination; `None` before the first one.
     pub nomination: Option<Nomination>,
     /// Stores that are being caught up, to become members.
     pub learners: Members,
 }
 
 impl ShardRow {
-    /// The current members: those that the next epoch gathers from.
+    /// Returns the current members, from which the manager of the next epoch gathers promises.
     pub fn members(&self) -> &Members {
         self.register.current()
     }
@@ -214,7 +217,7 @@ impl ShardRow {
         self.nomination.as_ref().is_some_and(|last| last.led)
     }
 
-    /// The members whose acknowledgements count now: of the last nomination.
+    /// Returns the members whose acknowledgements count now: those of the latest nomination.
     pub fn acting(&self) -> &Members {
         self.nomination.as_ref().map_or(self.register.current(), |last| &last.membership.new)
     }
@@ -224,38 +227,40 @@ impl ShardRow {
         [self.acting().as_slice(), self.learners.as_slice()].concat()
     }
 
-    /// Every store that keeps anything of the shard: current, coming and going members, learners. Sorted.
+    /// Returns, sorted, every store that holds data of the shard: current, joining and departing members, and
+    /// learners.
     pub fn everyone(&self) -> Vec<StoreId> {
         let lists = [self.members().as_slice(), self.acting().as_slice(), self.learners.as_slice()];
         Members::of(&lists.concat()).as_slice().to_vec()
     }
 }
 
-/// The map.
+/// The cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Map {
-    /// Zero before there is a cluster.
+    /// The id of the cluster; zero before there is one.
     pub cluster: ClusterId,
-    /// Rises with every entry that changed something; 0: there is no cluster yet.
+    /// Increases with every log entry that changes the map; 0 before there is a cluster.
     pub version: u64,
-    /// By store, with those that have left.
+    /// The nodes by store id, including removed ones.
     #[serde(with = "pairs")]
     pub nodes: BTreeMap<StoreId, NodeRow>,
-    /// By number, with dropped ones.
+    /// The namespaces by id, including dropped ones.
     #[serde(with = "pairs")]
     pub namespaces: BTreeMap<u16, NamespaceRow>,
-    /// Of active namespaces that are strong.
+    /// The shards of all active strong namespaces.
     #[serde(with = "pairs")]
     pub shards: BTreeMap<ShardId, ShardRow>,
-    /// Who votes in the control plane.
+    /// The voters of the control plane.
     pub voters: BTreeSet<StoreId>,
-    /// The libraries of functions. Nodes of earlier releases know none, and can't follow a map in which they change.
+    /// The function libraries. Nodes of earlier releases do not support them, and cannot apply changes to
+    /// them.
     #[serde(default, skip_serializing_if = "Libraries::is_untouched")]
     pub functions: Libraries,
-    /// The users. Nodes of earlier releases know none, and can't follow a map in which they change.
+    /// The users. Nodes of earlier releases do not support them, and cannot apply changes to them.
     #[serde(default, skip_serializing_if = "Users::is_untouched")]
     pub users: Users,
-    /// How often the shards of a namespace got another leader, by its number and the reason. Nodes of earlier releases do not count.
+    /// The number of leader changes, by namespace id and reason. Nodes of earlier releases do not count them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "pairs")]
     pub leader_changes: BTreeMap<(u16, LeaderChange), u64>,
 }
@@ -266,7 +271,8 @@ impl Map {
         self.version > 0
     }
 
-    /// Nodes that stay and keep what they have, dead ones included as long as they may come back.
+    /// Returns the nodes that stay in the cluster and keep their data, including dead ones that may still
+    /// return.
     pub fn eligible(&self) -> impl Iterator<Item = (StoreId, &NodeRow)> {
         let keeps =
             |row: &NodeRow| matches!(row.state, NodeState::Up | NodeState::Down | NodeState::Draining);
@@ -284,14 +290,14 @@ impl Map {
         usize::from(asked.unwrap_or(REPLICATION_DEFAULT)).min(self.eligible().count()).max(1)
     }
 
-    /// The node of this name that has not left.
+    /// Returns the node with this name, ignoring removed nodes.
     pub fn named(&self, name: &str) -> Option<StoreId> {
         let found =
             self.nodes.iter().find(|(_, row)| row.info.name == name && row.state != NodeState::Left)?;
         Some(*found.0)
     }
 
-    /// The number of a namespace that is not dropped.
+    /// Returns the id of the namespace with this name, ignoring dropped ones.
     pub fn namespace(&self, name: &str) -> Option<u16> {
         self.namespaces.iter().find(|(_, row)| !row.dropped && row.name == name).map(|(id, _)| *id)
     }
@@ -301,13 +307,13 @@ impl Map {
         self.namespaces.get(&id).map_or_else(|| id.to_string(), |row| row.name.clone())
     }
 
-    /// Where the nodes are reached that have not left.
+    /// Returns the peer addresses of all nodes that have not left.
     pub fn addresses(&self) -> Vec<(StoreId, String)> {
         let here = self.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
         here.map(|(store, row)| (*store, row.info.peer.clone())).collect()
     }
 
-    /// How many shards each node keeps, coming members and learners included.
+    /// Returns the number of shards that each node stores, counting joining members and learners.
     pub fn kept(&self) -> BTreeMap<StoreId, usize> {
         let mut kept: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
         for row in self.shards.values() {
@@ -318,7 +324,7 @@ impl Map {
         kept
     }
 
-    /// How many shards each node was last named manager of.
+    /// Returns the number of shards for which each node is the latest nominated manager.
     pub fn managed(&self) -> BTreeMap<StoreId, usize> {
         let mut managed: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
         for (_, manager) in self.shards.values().filter_map(ShardRow::manager) {
@@ -328,7 +334,7 @@ impl Map {
     }
 }
 
-/// A map as a list of pairs: keys may be anything.
+/// Serializes a `BTreeMap` as a list of pairs, so that its keys need not be strings.
 pub(crate) mod pairs {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! What control planes say to each other: JSON, so that the releases before and after understand it; pieces of snapshots have their bytes behind.
+//! The messages between the control planes of different nodes. They are JSON, so that earlier and later
+//! releases understand them. The bytes of a snapshot chunk follow its JSON header.
 //!
 //! ```text
 //! J  json                                                        a call, a question or a heartbeat
@@ -25,7 +26,7 @@ pub(crate) enum Call {
     Append(AppendEntriesRequest<Types>),
     Vote(VoteRequest<u64>),
     Snapshot(InstallSnapshotRequest<Types>),
-    /// To the one believed to be the raft leader.
+    /// Sends a proposal to the node believed to be the Raft leader.
     Propose(Proposal),
     /// Asks a node to pass a proposal on, because the caller cannot reach the leader.
     Relay(Proposal),
@@ -39,29 +40,31 @@ pub(crate) enum Call {
     },
 }
 
-/// The answer to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
+/// The replies to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
 pub(crate) type Appended = AppendEntriesResponse<u64>;
 pub(crate) type Voted = VoteResponse<u64>;
 pub(crate) type Installed = InstallSnapshotResponse<u64>;
 
-/// The answer to [`Call::Propose`].
+/// The reply to [`Call::Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Proposed {
     Applied(Answers),
-    /// Surely not proposed here; whom this node believes to lead.
+    /// The proposal was definitely not accepted here. Holds the leader, as far as this node knows.
     NotLeader(Option<StoreId>),
-    /// It is in the log and may yet be applied, or not.
+    /// The proposal may be in the log, and may or may not be applied later.
     Unknown(String),
 }
 
-/// A question to a node that may not know the asking one.
+/// A request to a node that may not know the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// Who are you?
+    /// Asks for the node's identity and bootstrap state.
     Hello,
-    /// Can the cluster do without the store of this node? The answer lists the reasons why not.
+    /// Asks whether the cluster can do without the store of the named node. The reply lists the reasons why
+    /// not.
     MayReplace { name: String },
-    /// May I enter? `replaces`: an operator says that the node of the same name is gone for good.
+    /// Asks to join. `replaces` means that an operator has declared the node with the same name permanently
+    /// gone.
     Join {
         store: StoreId,
         info: NodeInfo,
@@ -69,27 +72,29 @@ pub(crate) enum Question {
         #[serde(default)]
         replaces: bool,
     },
-    /// Do I still belong to this cluster? Of a node that hears others no more.
+    /// Asks whether the sender still belongs to the cluster. Sent by a node that no longer receives
+    /// heartbeats.
     Known { store: StoreId, cluster: ClusterId },
-    /// Is this store in use elsewhere? Of a node that starts, whose folder knows of these lives.
+    /// Asks whether the store is in use elsewhere. Sent by a starting node, with the lives that its directory
+    /// has recorded.
     InUse { store: StoreId, cluster: ClusterId, lives: Vec<u64> },
 }
 
 /// The state of a node before it has a map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum BootstrapState {
-    /// It belongs to no cluster; the addresses of the list that it was started with, sorted (none: it waits for none), and whether it gave its
-    /// vote to the beginner of a log.
+    /// The node belongs to no cluster. `peers` is the sorted list of addresses that it was started with
+    /// (empty if it waits for none), and `voted` is whether it has voted for a node that initialized a log.
     New {
         peers: Vec<String>,
         #[serde(default)]
         voted: bool,
     },
-    /// It belongs to this cluster.
+    /// The node belongs to this cluster.
     Member { cluster: ClusterId },
 }
 
-/// The answer to [`Question::Hello`].
+/// The reply to [`Question::Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
     pub store: StoreId,
@@ -98,25 +103,25 @@ pub(crate) struct Introduction {
     pub state: BootstrapState,
 }
 
-/// The answer to [`Question::Known`].
+/// The reply to [`Question::Known`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Known {
-    /// It belongs to the cluster.
+    /// The store belongs to the cluster.
     Here,
-    /// It was removed, or replaced, for good.
+    /// The store was permanently removed or replaced.
     Left,
-    /// Nothing is known of such a store, or of such a cluster.
+    /// The store or the cluster is unknown.
     Unknown,
 }
 
-/// The answer to [`Question::InUse`].
+/// The reply to [`Question::InUse`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Usage {
-    /// Who says so.
+    /// The replying node.
     pub by: StoreId,
-    /// The map has a life that is none of those.
+    /// Whether the life registered in the map is none of those in the question.
     pub is_overtaken: bool,
-    /// The process that was heard last with this store.
+    /// The process that last sent a heartbeat for this store.
     pub heard: Option<Heard>,
     /// The store's epoch in the map of the answering node, which shows how recent that map is.
     #[serde(default)]
@@ -144,7 +149,7 @@ pub async fn may_be_replaced(links: &dyn Links, address: &str, name: &str) -> Re
     if obstacles.is_empty() { Ok(()) } else { Err(obstacles.join("; ")) }
 }
 
-/// A process that was heard.
+/// A process from which a heartbeat was received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heard {
     pub name: String,
@@ -153,7 +158,7 @@ pub(crate) struct Heard {
     pub is_connected: bool,
 }
 
-/// The answer of a node that starts itself, and takes part in nothing yet.
+/// Replies to a question on behalf of a node that is still starting and takes part in nothing yet.
 pub fn answer_early(me: StoreId, body: &[u8]) -> Result<Bytes, String> {
     match decode(body) {
         Ok(Question::InUse { .. }) => encode(&Usage::unknown(me)),
@@ -161,34 +166,34 @@ pub fn answer_early(me: StoreId, body: &[u8]) -> Result<Bytes, String> {
     }
 }
 
-/// The answer to [`Question::Join`].
+/// The reply to [`Question::Join`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Welcome {
-    /// The node has a row in the map; where the others are.
+    /// The node has been added to the map. `nodes` holds the addresses of the members.
     In { cluster: ClusterId, nodes: Vec<(StoreId, String)> },
-    /// Never.
+    /// The request is refused permanently.
     Refused(String),
-    /// Not now: ask again.
+    /// The request cannot be granted now and should be retried.
     Later(String),
 }
 
 const JSON: u8 = b'J';
 const PIECE: u8 = b'S';
 
-/// The bytes of a message.
+/// Serializes a message.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, String> {
     let mut bytes = vec![JSON];
     serde_json::to_writer(&mut bytes, message).map_err(|error| error.to_string())?;
     Ok(bytes.into())
 }
 
-/// The message of bytes that may be anything.
+/// Parses a message from untrusted bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let json = bytes.strip_prefix(&[JSON]).ok_or("a control message begins with J")?;
     serde_json::from_slice(json).map_err(|error| format!("a control message: {error}"))
 }
 
-/// The bytes of a call.
+/// Serializes a call.
 pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     let Call::Snapshot(piece) = call else { return encode(call) };
     let data = std::mem::take(&mut piece.data);
@@ -197,7 +202,7 @@ pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     Ok([&[PIECE][..], &length.to_le_bytes(), &head, &data].concat().into())
 }
 
-/// The call of bytes that may be anything.
+/// Parses a call from untrusted bytes.
 pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
     let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes) };
     let short = "a piece of a snapshot shorter than it says";

@@ -1,4 +1,5 @@
-//! How control planes reach each other: a small door that the transport implements, and openraft's network over it.
+//! The control plane's networking: a small trait that the transport implements, and openraft's network on top
+//! of it.
 
 use crate::map::{ClusterId, NodeInfo};
 use crate::message::{Appended, Call, Installed, Voted, decode, encode_call};
@@ -17,24 +18,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An answer that is on its way.
+/// A pending reply.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Why there is no answer.
+/// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// It surely did not arrive.
+    /// The request definitely did not arrive.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have arrived.
+    /// The request may have arrived.
     #[error("no answer: {0}")]
     Lost(String),
-    /// The other side says no.
+    /// The peer refused the request.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// What the control plane needs of the transport. Nothing here waits.
+/// The operations that the control plane needs from the transport. No method blocks.
 pub trait Links: Send + Sync + 'static {
     /// Sends a heartbeat. May be lost.
     fn send(&self, to: StoreId, body: Bytes);
@@ -44,19 +45,19 @@ pub trait Links: Send + Sync + 'static {
     fn ask(&self, address: &str, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>>;
     /// Whether there is a session with a peer.
     fn is_up(&self, store: StoreId) -> bool;
-    /// How long the way to a peer and back takes, in microseconds; 0: not known.
+    /// Returns the round-trip time to a peer in microseconds; 0 if it is unknown.
     fn round_trip_micros(&self, store: StoreId) -> u64;
-    /// Who the peers are, and where.
+    /// Sets the peers and their addresses.
     fn set_peers(&self, peers: &[(StoreId, String)]);
-    /// What they are called, for people.
+    /// Sets the names of the peers, for messages.
     fn set_names(&self, _names: &[(StoreId, String)]) {}
-    /// These have left for good: nothing is accepted from them.
+    /// Sets the permanently removed stores, from which nothing is accepted.
     fn set_left(&self, stores: BTreeSet<StoreId>);
-    /// What this node belongs to.
+    /// Sets the cluster that this node belongs to, and the version of its map.
     fn set_cluster(&self, cluster: ClusterId, map_version: u64);
 }
 
-/// After so long a node is tried again that could not be reached.
+/// The delay before an unreachable node is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(150);
 
 /// Makes openraft's connections.

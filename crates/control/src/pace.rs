@@ -1,7 +1,7 @@
-//! openraft's clock. Its election timeouts are fixed when it starts, and made for disks that sync
-//! within milliseconds: where a vote takes longer to become durable than a candidate waits for it,
-//! no node is ever elected. So this clock is slowed down as syncs and round trips need, and runs
-//! normally when they are quick.
+//! Adapts openraft's timeouts to slow disks. Its election timeouts are fixed at startup, and assume disks
+//! that sync within milliseconds. If a vote takes longer to become durable than a candidate waits for it, no
+//! node is ever elected. So the clock given to openraft is slowed down according to the sync and round-trip
+//! times, and runs normally when they are short.
 //!
 //! ```text
 //! need = the longer of: the own sync · sync and round trip of those who make a majority
@@ -15,30 +15,32 @@ use std::cell::Cell;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
-/// With a need up to this the settings hold as they are: a vote is four of them at most, when each sync has to wait for another one.
+/// Up to this latency the configured timeouts apply unchanged. A vote takes at most four times as long, when
+/// each sync has to wait for another one.
 const QUICK_MICROS: u64 = 75_000;
 
-/// Slower disks are as bad as none.
+/// The cap on the latency. A slower disk is as bad as a failed one.
 const NEED_MICROS_MAX: u64 = 10_000_000;
 
-/// How much longer than needed a timeout may be: of two candidates that vote for themselves one must be heard by the other before its time.
+/// The largest random factor applied to a stretched timeout. If two candidates vote for themselves, one must
+/// reach the other before the other times out.
 const SPREAD: f64 = 3.0;
 
 thread_local! {
-    /// Of the control plane's own thread, on which all of openraft runs.
+    /// The pace of the control plane's own thread, on which all of openraft runs.
     static PACE: Cell<Pace> = const { Cell::new(Pace { stretch: 1.0, need: Duration::ZERO }) };
-    /// When openraft looks at its clock next.
+    /// The time of openraft's next tick.
     static NEXT_TICK: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
-/// When to do next what is due within `every`: with openraft's tick, if one comes until then. An idle node then wakes up once for all of it, and its
-/// heartbeats travel together.
+/// Returns the next deadline of a task that must run within `every`: openraft's next tick, if that comes
+/// sooner. An idle node then wakes up once for all such tasks, and its heartbeats are sent together.
 pub(super) fn next_beat(every: Duration) -> tokio::time::Instant {
     let now = tokio::time::Instant::now();
     NEXT_TICK.get().filter(|tick| *tick > now).map_or(now + every, |tick| tick.min(now + every))
 }
 
-/// How long things take now.
+/// The adjustment of timeouts to the current latencies.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Pace {
     stretch: f64,
@@ -46,7 +48,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// The pace of a node that needs so many microseconds; `chance` from 0 to 1.
+    /// Returns the pace for a latency of `need_micros`. `chance` is a random number from 0 to 1.
     pub(super) fn of(need_micros: u64, chance: f64) -> Pace {
         let need = need_micros.min(NEED_MICROS_MAX);
         let stretch = need as f64 / QUICK_MICROS as f64;
@@ -54,7 +56,7 @@ impl Pace {
         Pace { stretch, need: Duration::from_micros(need) }
     }
 
-    /// Goes by it from now on, on this thread.
+    /// Makes this the pace of the current thread.
     pub(super) fn keep(self) {
         PACE.set(self);
     }
@@ -63,28 +65,29 @@ impl Pace {
         PACE.get()
     }
 
-    /// How long an answer may take, of which it was thought that it takes `at_most`.
+    /// Returns the timeout `at_most`, extended for this pace.
     pub(super) fn time_limit(self, at_most: Duration) -> Duration {
         at_most + self.need * 5 / 2
     }
 }
 
-/// How long an answer of the control plane may take now: to be asked on its thread.
+/// Returns the timeout `at_most`, extended for the current pace. Must be called on the control plane's
+/// thread.
 pub(super) fn time_limit(at_most: Duration) -> Duration {
     Pace::kept().time_limit(at_most)
 }
 
-/// What a node needs to have a majority's durable answer: `own` is how long its syncs take, `others` are those of the other voters with the way there and back.
-/// Voters that are silent are not among them.
+/// Returns the time that a node needs to get a durable acknowledgement from a majority. `own` is its sync
+/// latency, and `others` holds the sync latency plus round-trip time of each other voter that is not silent.
 pub(super) fn need_micros(own: u64, mut others: Vec<u64>, voters: usize) -> u64 {
     others.sort_unstable();
-    // Its own vote is one of a majority.
+    // The node's own vote counts towards the majority.
     let last = (voters / 2).checked_sub(1).and_then(|last| others.get(last).or(others.last()));
     last.copied().unwrap_or_default().max(own)
 }
 
-/// A moment of the real clock. Subtracting a duration from it, as an election timeout does, takes
-/// the duration as long as it is now.
+/// An instant of the real clock. Subtracting a duration from it, as an election timeout does, stretches the
+/// duration by the current pace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(tokio::time::Instant);
 
@@ -130,7 +133,7 @@ impl SubAssign<Duration> for Moment {
     }
 }
 
-/// tokio, with that sense of time.
+/// The tokio runtime, with timeouts that follow the current pace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Paced;
 

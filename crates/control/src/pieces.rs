@@ -1,5 +1,6 @@
-//! Long changes on their way into the log. A heartbeat of the raft leader waits for the entries before it, so a library of functions comes in pieces, as do many users, and is
-//! put together where the log is applied.
+//! Splits large changes over several log entries. A heartbeat of the Raft leader waits for the entries before
+//! it, so a function library or a long list of users is sent in pieces, and reassembled when the log is
+//! applied.
 
 use crate::change::{Applied, Change, Refused};
 use crate::map::Map;
@@ -7,13 +8,13 @@ use kvorum_catalog::functions::LIBRARIES_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a piece: as JSON within JSON it may have several times as many.
+/// The size of a piece. Escaped as JSON within JSON, it may be several times as large.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
 
-/// Bytes of a whole change as JSON, which writes some bytes as eight.
+/// The maximum size of a whole change as JSON, in which one byte may expand to eight.
 const CHANGE_BYTES_MAX: usize = 8 * LIBRARIES_BYTES_MAX + PIECE_BYTES;
 
-/// The pieces that have come of a change. There is one at a time: another one takes its place.
+/// The pieces of a change received so far. Only one change is buffered at a time: a new one replaces it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pieces {
     of: u64,
@@ -21,12 +22,12 @@ pub(crate) struct Pieces {
 }
 
 impl Pieces {
-    /// Whether none is kept.
+    /// Returns whether no piece is buffered.
     pub(crate) fn is_empty(&self) -> bool {
         self.text.is_empty()
     }
 
-    /// Adds the piece that begins at this byte.
+    /// Adds the piece that starts at byte offset `at`.
     pub(crate) fn add(&mut self, of: u64, at: usize, piece: &str) -> Result<Applied, Refused> {
         if at == 0 {
             *self = Pieces { of, text: String::new() };
@@ -39,7 +40,7 @@ impl Pieces {
         Ok(Applied::Outdated)
     }
 
-    /// Applies the change, whose pieces have so many bytes.
+    /// Applies the buffered change, whose pieces must total `bytes` bytes.
     pub(crate) fn apply<C: DeserializeOwned>(
         &mut self,
         of: u64,
@@ -63,12 +64,12 @@ impl Pieces {
     }
 }
 
-/// Cuts a text into pieces, with the byte at which each begins.
+/// Splits a text into pieces, each with its byte offset.
 pub(crate) fn cut(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let rest = text.get(at..).filter(|rest| !rest.is_empty())?;
-        // A letter has four bytes at most.
+        // A UTF-8 character has at most four bytes.
         let end = (PIECE_BYTES - 3..=PIECE_BYTES).rev().find(|end| rest.is_char_boundary(*end));
         let piece = end.and_then(|end| rest.get(..end)).unwrap_or(rest);
         at += piece.len();
@@ -100,7 +101,7 @@ mod tests {
         let mut others = pieces.clone();
         assert_eq!(pieces.apply(7, text.len(), Change::Functions, &mut map).unwrap(), Applied::Functions(1));
         assert!(map.functions.rows.contains_key("long") && pieces.is_empty());
-        // Another one has begun meanwhile.
+        // Another change has started in the meantime.
         others.add(8, 0, "x").unwrap();
         assert!(
             others.add(7, text.len(), "x").is_err()

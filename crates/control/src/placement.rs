@@ -1,11 +1,12 @@
-//! Which nodes keep what: by count, and the same on every node that asks.
+//! Chooses the nodes that store a shard, by replica count. The choice is deterministic, so all nodes agree on
+//! it.
 
 use crate::map::{Map, NodeState, ShardId};
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 
-/// The `count` best keepers of a shard among `candidates`: those that keep least, ties by a hash of shard and node, so that neighbouring shards
-/// lie on different nodes.
+/// Returns the `count` candidates that store the fewest shards. Ties are broken by a hash of shard and node,
+/// so that neighbouring shards are placed on different nodes.
 pub(crate) fn choose(
     shard: ShardId,
     candidates: impl Iterator<Item = StoreId>,
@@ -18,7 +19,8 @@ pub(crate) fn choose(
     ranked.into_iter().take(count).map(|(_, _, store)| store).collect()
 }
 
-/// The first members of all shards of a namespace: nodes that drain only where there are not enough others.
+/// Chooses the initial members of all shards of a namespace. Draining nodes are used only if there are not
+/// enough others.
 pub(crate) fn first_members(map: &Map, namespace: u16, shards: u16) -> Vec<(ShardId, Vec<StoreId>)> {
     let mut kept = map.kept();
     let wanted = map.wanted(namespace);

@@ -1,5 +1,6 @@
-//! How a change gets into the log, from any node: to the raft leader, again and again under the same request id until there is an answer. A node
-//! whose openraft has stopped (its disk failed) knows no leader any more: it asks the voters of its last map, who tell.
+//! Proposes changes from any node. A proposal is sent to the Raft leader, and retried with the same request
+//! id until there is a reply. A node whose openraft has stopped after a disk failure no longer knows the
+//! leader, so it asks the voters in its last map, which redirect it.
 
 use super::{Control, Inner};
 use crate::change::{Answers, Applied, Change, Proposal, RequestId};
@@ -12,35 +13,35 @@ use openraft::error::{ClientWriteError, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// One try at the leader.
+/// The timeout for one attempt.
 const TRY: Duration = Duration::from_secs(2);
 
-/// Between two tries, while an election may be going on.
+/// The pause between two attempts, during which an election may be in progress.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What has to become durable, one after the other, until a change is applied.
+/// The number of consecutive durable writes needed to apply a change.
 const STEPS: usize = 3;
 
-/// All tries: longer than an election, a second one, and a try.
+/// The timeout for all attempts together: longer than two elections and one attempt.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Why a change did not happen.
+/// The reason why a change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
-    /// The map says no. Nothing was changed.
+    /// The change is invalid for the current map. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// No majority of the control plane's voters answered in time. It may be changed yet.
+    /// No majority of the control plane's voters replied in time. The change may still be applied.
     #[error("the cluster's control plane did not answer in time: {0}")]
     Unknown(String),
 }
 
 impl Control {
-    /// Changes the map. Takes a round of the control plane; while it elects a leader, up to a few seconds.
+    /// Changes the map. Takes one consensus round, or up to a few seconds during an election.
     ///
     /// # Errors
-    /// [`ControlError::Refused`] when the map as it is then does not allow it,
-    /// [`ControlError::Unknown`] when no answer came in time.
+    /// [`ControlError::Refused`] if the change is invalid for the map at the time it is applied,
+    /// [`ControlError::Unknown`] if no reply arrives in time.
     pub async fn change(&self, change: Change) -> Result<Applied, ControlError> {
         self.0.check_releases(&change)?;
         let Answers(answers) = self.0.propose(vec![change]).await?;
@@ -51,7 +52,7 @@ impl Control {
 }
 
 impl Inner {
-    /// Refuses what a node of an earlier release could not read in the log.
+    /// Refuses a change that a node of an earlier release could not read from the log.
     fn check_releases(&self, change: &Change) -> Result<(), ControlError> {
         let is_size = |change: &NamespaceChange| matches!(change, NamespaceChange::BytesMax(_));
         let has_size = match change {
@@ -72,7 +73,8 @@ impl Inner {
         Proposal { id: RequestId { store: self.me, boot: self.boot, number }, changes }
     }
 
-    /// Proposes as often as it takes. The request id makes it happen once.
+    /// Proposes changes, retrying until the deadline. The request id ensures that they are applied at most
+    /// once.
     pub(super) async fn propose(&self, changes: Vec<Change>) -> Result<Answers, ControlError> {
         let proposal = self.proposal(changes);
         let mut last = "there is no leader".to_owned();
@@ -100,13 +102,14 @@ impl Inner {
         done.ok().flatten().ok_or(ControlError::Unknown(last))
     }
 
-    /// How long a change may take. The leader's disk, that of another voter and what applies it come one after the other, and trying again too early only adds to
-    /// what they have to do.
+    /// Returns the timeout for a change. The leader's sync, another voter's sync and the apply step happen in
+    /// sequence, and retrying too early only adds to their load.
     fn timeout_for_change(&self, at_most: Duration) -> Duration {
         (0..STEPS).fold(at_most, |time, _| self.time_limit(time))
     }
 
-    /// Who tells this node the leader, if its own openraft has stopped: another voter that is heard, each round the next one.
+    /// Returns a live voter to ask for the leader, if the local openraft has stopped. Each round uses the
+    /// next voter.
     fn guide(&self, round: usize) -> Option<StoreId> {
         if self.raft.metrics().borrow().running_state.is_ok() {
             return None;
@@ -117,7 +120,7 @@ impl Inner {
         voters.get(round % voters.len().max(1)).copied()
     }
 
-    /// The raft leader, as far as this node knows. One whose openraft has stopped knows nothing any more.
+    /// Returns the Raft leader as far as this node knows; `None` if the local openraft has stopped.
     pub(super) fn leader(&self) -> Option<StoreId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -153,7 +156,7 @@ impl Inner {
         }
     }
 
-    /// Proposes at this node, which leads or answers that it does not.
+    /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
     pub(super) async fn propose_here(&self, proposal: &Proposal) -> Proposed {
         match tokio::time::timeout(self.timeout_for_change(TRY), write(&self.raft, proposal.clone())).await {
             Ok(proposed) => proposed,

@@ -1,8 +1,8 @@
-//! What the nodes of a cluster understand of each other. The map has of each node the version of the protocol that it speaks, and what nodes of an earlier version
-//! don't know is refused until the last of them was updated.
+//! Protocol versions for rolling upgrades. The map records the version of each node, and a feature that an
+//! earlier version does not support is refused until the last such node has been upgraded.
 //!
-//! Nodes of version 1 tell none, and drop the field from what they pass on. So a node that hears a version which its map lacks tells the map, once the leader
-//! of the log knows the field.
+//! Nodes of version 1 announce no version, and drop the field from what they pass on. So any node that
+//! receives a version missing from its map proposes it, once the Raft leader supports the field.
 
 use super::{Control, Inner};
 use crate::change::Change;
@@ -10,37 +10,38 @@ use crate::map::{Map, NodeInfo, NodeState};
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 
-/// The version that this program speaks.
+/// The protocol version of this build.
 ///
 /// | version | what it adds |
 /// | --- | --- |
 /// | 1 | |
-/// | 2 | collections with an entry for each element, streams; numbered databases that were made anew |
-/// | 3 | epochs with forwarded commands: a follower's word for what they read |
+/// | 2 | collections with an entry for each element, streams; recreated numbered databases |
+/// | 3 | epochs sent with forwarded commands, by which a follower vouches for what they read |
 pub const PROTOCOL: u16 = 3;
 
 impl NodeInfo {
-    /// The version of the protocol that the node speaks, as far as this says.
+    /// Returns the node's protocol version; 1 if it announced none.
     pub fn speaks(&self) -> u16 {
         self.protocol.max(1)
     }
 }
 
 impl Map {
-    /// The version that a node has to speak to follow this map.
+    /// Returns the minimum protocol version that a node needs to apply this map.
     pub(crate) fn least_protocol(&self) -> u16 {
         let anew = self.namespaces.iter().any(|(id, row)| row.is_database_anew(*id));
         if anew { 2 } else { 1 }
     }
 
-    /// Whether a node is there that speaks an earlier version, as far as the map says.
+    /// Returns whether the map lists a node with an earlier protocol version.
     pub(crate) fn has_earlier_releases(&self) -> bool {
         self.nodes.values().any(|row| row.state != NodeState::Left && row.info.speaks() < PROTOCOL)
     }
 }
 
 impl Control {
-    /// Why something that needs this version of the protocol can't be used yet; `None` once all nodes speak it.
+    /// Returns the reason why a feature that needs this protocol version cannot be used yet; `None` once all
+    /// nodes support it.
     pub fn needs_update(&self, protocol: u16) -> Option<String> {
         let map = self.map();
         let late = |store: &StoreId| self.0.protocol_of(*store, &map) < protocol;
@@ -51,7 +52,7 @@ impl Control {
 }
 
 impl Inner {
-    /// By its own word if it is heard, else by the map.
+    /// Returns a node's protocol version: from its heartbeat if it is alive, otherwise from the map.
     fn protocol_of(&self, store: StoreId, map: &Map) -> u16 {
         if store == self.me {
             return PROTOCOL;
@@ -60,7 +61,8 @@ impl Inner {
         heard.unwrap_or_else(|| map.nodes.get(&store).map_or(1, |row| row.info.speaks()))
     }
 
-    /// Why these nodes can't found the cluster that this one would.
+    /// Returns an error message if one of `nodes` runs a release too old to found the cluster with this
+    /// node's namespaces.
     pub(super) fn early_founder(&self, nodes: &BTreeMap<StoreId, NodeInfo>) -> Option<String> {
         let anew = self.namespaces.iter().any(|(id, row)| row.is_database_anew(*id));
         let late = nodes.values().find(|info| anew && info.speaks() < 2)?;
@@ -70,7 +72,7 @@ impl Inner {
         ))
     }
 
-    /// What the map should say of a node's version, and does not.
+    /// Returns a change that records a node's protocol version, if the map has an outdated one.
     pub(super) fn untold_protocol(&self, map: &Map) -> Option<Change> {
         let leader = self.leader()?;
         if self.protocol_of(leader, map) < 2 {

@@ -1,4 +1,4 @@
-//! What openraft is told of this control plane: types and times.
+//! The type configuration and the timeouts of openraft.
 
 use crate::change::{Answers, Proposal};
 use crate::map::NodeInfo;
@@ -7,8 +7,8 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 openraft::declare_raft_types!(
-    /// The control plane as openraft sees it: a node's id is its store's. Its membership carries what the nodes said of themselves, so that any
-    /// leader can write the first map.
+    /// The openraft types of the control plane. A node's id is its store id. The membership carries each
+    /// node's `NodeInfo`, so that any leader can write the first map.
     pub(crate) Types:
         D = Proposal,
         R = Answers,
@@ -27,29 +27,30 @@ pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type StoredMembership = openraft::StoredMembership<u64, NodeInfo>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, NodeInfo>;
 
-/// Least time between two heartbeats of the raft leader. It looks every one and a half of it.
+/// The minimum time between two heartbeats of the Raft leader. openraft ticks at 1.5 times this interval.
 const HEARTBEAT_MS: u64 = 100;
 
-/// A follower waits for the lease (the longest of these), then for a random time between both,
+/// A follower waits for the leader lease (the end of this range), and then for a random time in this range,
 /// before it becomes a candidate.
 const ELECTION_MS: std::ops::Range<u64> = 300..450;
 
-/// Entries between two snapshots.
+/// The number of entries between two snapshots.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 512;
 
-/// Entries kept behind a snapshot: a node that missed no more gets entries, not the snapshot.
+/// The number of entries that are kept although a snapshot covers them. A node that lags by no more receives
+/// entries instead of the snapshot.
 const KEPT_ENTRIES: u64 = 128;
 
-/// Piece of a snapshot on its way to another node.
+/// The size of the chunks in which a snapshot is sent.
 const SNAPSHOT_PIECE_BYTES: u64 = 512 << 10;
 
-/// One piece of a snapshot must be there, and durable, in this time.
+/// The timeout for one snapshot chunk to arrive and become durable.
 const SNAPSHOT_PIECE_MS: u64 = 10_000;
 
-/// Entries of one message.
+/// The maximum number of entries in one message.
 const MESSAGE_ENTRIES_MAX: u64 = 64;
 
-/// openraft's settings. The sum of times is in `docs/control-plane.md`.
+/// Returns openraft's settings. `docs/control-plane.md` explains how the timeouts add up.
 pub(crate) fn config(stress: bool) -> Arc<openraft::Config> {
     let (snapshot_every, kept) = if stress { (8, 2) } else { (SNAPSHOT_EVERY_ENTRIES, KEPT_ENTRIES) };
     Arc::new(openraft::Config {
@@ -76,7 +77,7 @@ mod tests {
         let config = Arc::unwrap_or_clone(config(false)).validate().unwrap();
         let look = config.heartbeat_interval * 3 / 2;
         let detection = config.election_timeout_max + config.election_timeout_max + look;
-        // A candidate that lacks entries fails; another one takes its place.
+        // A candidate that lacks entries fails, and another one has to try.
         let second_try = config.election_timeout_max + look;
         assert!(detection + second_try <= 2_000, "{detection} + {second_try}");
     }

@@ -34,7 +34,7 @@ pub(super) async fn stop_all(machines: &mut [Machine]) {
     }
 }
 
-/// The node refused the calls of a leader that its old map did not contain.
+/// Regression test: the node refused the calls of a leader that its old map did not contain.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() {
     let network = TestNetwork::new();
@@ -55,7 +55,7 @@ async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() {
     stop_all(&mut machines).await;
 }
 
-/// Only the leader that had begun a change of voters ever finished it.
+/// Regression test: only the leader that had begun a change of voters ever finished it.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_leaves_a_joint_configuration() {
     let network = TestNetwork::new();
@@ -67,7 +67,7 @@ async fn a_new_leader_leaves_a_joint_configuration() {
         machine.control().0.raft.metrics().borrow().membership_config.membership().get_joint_config().len()
             > 1
     };
-    // Dropping the call after its first step is what a crash of the leader does.
+    // Dropping the call after its first step simulates a crash of the leader.
     network.set_cut(&machines[first], &others, true);
     let alone = BTreeSet::from([machines[first].store_id.0]);
     let change = machines[first].control().0.raft.change_membership(alone, true);
@@ -79,7 +79,8 @@ async fn a_new_leader_leaves_a_joint_configuration() {
     stop_all(&mut machines).await;
 }
 
-/// The folder had forgotten the start that the stale map named, and took itself for a copy.
+/// Regression test: the directory had forgotten the start that the stale map named, and considered itself a
+/// copy.
 #[tokio::test(start_paused = true)]
 async fn a_stale_map_does_not_condemn_a_node_that_has_restarted_often() {
     let network = TestNetwork::new();
@@ -97,7 +98,7 @@ async fn a_stale_map_does_not_condemn_a_node_that_has_restarted_often() {
     stop_all(&mut machines).await;
 }
 
-/// The node kept its old map, and so its old users, for as long as the link was down.
+/// Regression test: the node kept its old map, and so its old users, for as long as the link was down.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_reach_the_leader_gets_and_makes_changes_through_another() {
     let network = TestNetwork::new();
@@ -139,7 +140,7 @@ async fn start_again_after_stop(machine: &mut Machine) {
     start_again(machine).await;
 }
 
-/// The node let the new leader overwrite committed entries, and then panicked.
+/// Regression test: the node let the new leader overwrite committed entries, and then panicked.
 #[tokio::test(start_paused = true)]
 async fn a_node_keeps_committed_entries_that_the_majority_has_forgotten() {
     let network = TestNetwork::new();

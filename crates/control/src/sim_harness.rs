@@ -1,5 +1,6 @@
-//! The deciding parts of the control plane without raft, sockets and clocks: heartbeats go in, nominations come out. So the simulation of whole
-//! members has them named managers by the planner that nodes run.
+//! The decision logic of the control plane without Raft, sockets and clocks: heartbeats go in, and
+//! nominations come out. It lets the simulation of whole replicas choose managers with the same planner that
+//! real nodes run.
 
 use crate::change::{Change, Proposal, RequestId, State};
 use crate::detector::Detector;
@@ -12,14 +13,14 @@ use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Epoch, Members, Membership, OpId, StoreId};
 use std::collections::BTreeMap;
 
-/// The shard that the map has.
+/// The only shard in the map.
 pub const SHARD: ShardId = ShardId { namespace: 0, index: 0 };
 
-/// A heartbeat on its way.
+/// A heartbeat in transit.
 #[derive(Clone, Debug)]
 pub struct SimHeartbeat(Heartbeat);
 
-/// A node's part: whom it hears, and what its member noticed.
+/// One node's side of the control plane: the heartbeats that it receives, and the reports of its replica.
 #[derive(Debug)]
 pub struct NodeSide {
     boot: u64,
@@ -29,33 +30,33 @@ pub struct NodeSide {
 }
 
 impl NodeSide {
-    /// That of a node that starts, with a number drawn at this start.
+    /// Creates the state of a starting node. `boot` is a random number chosen at this start.
     #[must_use]
     pub fn new(boot: u64) -> NodeSide {
         NodeSide { boot, heartbeats: 0, detector: Detector::default(), reports: Reports::default() }
     }
 
-    /// The own replica noticed something of [`SHARD`], at `now` microseconds.
+    /// Adds a report of the local replica about [`SHARD`], at `now` microseconds.
     pub fn noticed(&mut self, report: &Report, now: u64) {
         self.reports.add(report, now);
     }
 
-    /// The leader that the own member followed in this epoch can't be reached; the member holds everything up to `at`.
+    /// Reports that the leader of this epoch is unreachable. The local replica holds everything up to `at`.
     pub fn leader_is_silent(&mut self, epoch: Epoch, at: OpId, now: u64) {
         self.reports.add(&Report::LeaderMissing { shard: SHARD, epoch, at }, now);
     }
 
-    /// The own member, which leads in this epoch, finds a learner caught up.
+    /// Reports that the local replica, which leads in this epoch, has found a learner caught up.
     pub fn learner_is_ready(&mut self, epoch: Epoch, store: StoreId, now: u64) {
         self.reports.add(&Report::LearnerReady { shard: SHARD, epoch, store }, now);
     }
 
-    /// Another node's heartbeat came.
+    /// Records a heartbeat from another node.
     pub fn hears(&mut self, from: StoreId, heartbeat: &SimHeartbeat, now: u64) {
         self.detector.heartbeat(from, heartbeat.0.clone(), now);
     }
 
-    /// The next heartbeat, for a node that knows the newest map.
+    /// Returns the next heartbeat, assuming that the node knows the newest map.
     pub fn heartbeat(&mut self, plane: &SimHarness, now: u64) -> SimHeartbeat {
         let map = &plane.state.map;
         self.detector.look(map, now);
@@ -82,7 +83,7 @@ impl NodeSide {
     }
 }
 
-/// The map, and who decides what is to be changed in it.
+/// The map, and the planner that changes it.
 #[derive(Debug)]
 pub struct SimHarness {
     state: State,
@@ -92,7 +93,7 @@ pub struct SimHarness {
 }
 
 impl SimHarness {
-    /// A cluster of these nodes, with one shard that all of them keep.
+    /// Creates a cluster of these nodes, with one shard that all of them store.
     #[must_use]
     pub fn new(stores: &[StoreId]) -> SimHarness {
         let copies = u8::try_from(stores.len()).ok();
@@ -120,24 +121,25 @@ impl SimHarness {
         self.state.apply(&Proposal { id, changes });
     }
 
-    /// A new store comes up in the place of the one that the node `at` had.
+    /// Replaces the store of the node with index `at` by the new store `fresh`.
     pub fn replaces(&mut self, at: usize, fresh: StoreId) {
         let info = info(at);
         let replaces = self.state.map.named(&info.name);
         self.apply(vec![Change::Join { store: fresh, info, replaces }]);
     }
 
-    /// A heartbeat came.
+    /// Records a heartbeat.
     pub fn hears(&mut self, from: StoreId, heartbeat: SimHeartbeat, now: u64) {
         self.detector.heartbeat(from, heartbeat.0, now);
     }
 
-    /// Another node decides from now on: it has heard all heartbeats as well, and has none of the memory that damps.
+    /// Simulates a change of the Raft leader. The new one has received all heartbeats too, but has no backoff
+    /// state.
     pub fn change_hands(&mut self) {
         self.planner = Planner::new(PlannerConfig::default());
     }
 
-    /// Decides.
+    /// Runs one planning round and applies its changes.
     pub fn decide(&mut self, now: u64) {
         self.detector.look(&self.state.map, now);
         let changes = self.planner.plan(&self.state.map, &self.detector.view(now));
@@ -163,7 +165,7 @@ impl SimHarness {
         self.row().filter(|row| row.is_led()).map(|row| row.learners.clone())
     }
 
-    /// Whether the shard is led by whom it was given to, and its members are these.
+    /// Returns whether the nominated manager leads the shard and its members are exactly `stores`.
     #[must_use]
     pub fn is_settled(&self, stores: &[StoreId]) -> bool {
         self.row().is_some_and(|row| {

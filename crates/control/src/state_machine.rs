@@ -1,5 +1,5 @@
-//! The map, for openraft: kept in memory, published to all watchers, and made durable by snapshots;
-//! after a restart the entries behind the last snapshot are applied again.
+//! openraft's state machine. The map is kept in memory, published to all watchers, and made durable by
+//! snapshots. After a restart, the entries after the last snapshot are applied again.
 
 use crate::change::{Answers, State};
 use crate::log_tree::{LogTree, SNAPSHOT, damaged};
@@ -13,7 +13,7 @@ use std::io::{self, Cursor};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The map and what belongs to it.
+/// The map, with the Raft metadata that describes it.
 pub(crate) struct StateMachine {
     log_tree: Arc<LogTree>,
     state: State,
@@ -23,8 +23,8 @@ pub(crate) struct StateMachine {
     stored: Stored,
 }
 
-/// What the snapshot on the disk covers. Held while one is written: an older one that was built beside must not take the place of one that
-/// came from the leader, behind which the log is purged.
+/// The last entry that the snapshot on disk covers. The lock is held while a snapshot is written, so that an
+/// older one built in the background cannot replace one from the leader, up to which the log has been purged.
 type Stored = Arc<tokio::sync::Mutex<Option<LogId>>>;
 
 /// A snapshot: what it covers, and the state as JSON.
@@ -52,7 +52,7 @@ impl Saved {
         Ok(())
     }
 
-    /// May wait for the disk.
+    /// Loads the stored snapshot, if there is one. May block on disk I/O.
     fn load(log_tree: &LogTree) -> io::Result<Option<Saved>> {
         let Some(bytes) = log_tree.get(SNAPSHOT)? else { return Ok(None) };
         let split = || {
@@ -66,7 +66,7 @@ impl Saved {
 }
 
 impl StateMachine {
-    /// Begins with the last snapshot. May wait for the disk.
+    /// Restores the state from the last snapshot. May block on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>, maps: watch::Sender<Arc<Map>>) -> io::Result<StateMachine> {
         let saved = Saved::load(&log_tree)?;
         let stored = saved.as_ref().and_then(|saved| saved.meta.last_log_id);
@@ -85,7 +85,8 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// The map as it would be with these entries of the log, the last of which may not be committed: good enough to know where the others are.
+    /// Returns the map as it would be after these entries. The last ones may be uncommitted, which is good
+    /// enough for finding the other nodes.
     pub(crate) fn map_after(&self, entries: Vec<Entry>) -> Map {
         let (mut state, mut voters) = (self.state.clone(), None);
         for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > self.applied) {
@@ -111,7 +112,7 @@ impl StateMachine {
         self.publish();
     }
 
-    /// Who votes is in the map too: everybody may ask it.
+    /// Sets the membership, and copies the voters into the map so that any component can read them.
     fn set_membership(&mut self, membership: StoredMembership) {
         let voters = membership.voter_ids().map(StoreId).collect();
         if self.state.map.voters != voters {
@@ -186,7 +187,7 @@ impl RaftStateMachine<Types> for StateMachine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let saved = Saved { meta: meta.clone(), state: snapshot.into_inner() };
-        // What can't be read is not stored.
+        // Parse the snapshot first, so that an unreadable one is never stored.
         let state = self.read(&saved.state).map_err(failed(ErrorVerb::Read))?;
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
         self.become_snapshot(&saved.meta, state);
@@ -201,7 +202,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// Makes a snapshot beside the work.
+/// Builds a snapshot in the background.
 pub(crate) struct Builder {
     log_tree: Arc<LogTree>,
     stored: Stored,

@@ -1,4 +1,4 @@
-//! openraft's own tests of a storage, and what they leave out: that everything is there after a restart.
+//! openraft's own storage tests, and a case that they omit: that everything survives a restart.
 
 use super::change::{Change, Proposal, RequestId};
 use super::log_store::LogStore;
@@ -141,7 +141,8 @@ async fn a_gap_in_the_log_is_an_error_that_names_the_entry() {
     assert!(error.contains("log/") && error.contains("follows the one before"), "{error}");
 }
 
-/// A leader that was killed resumes with its uncommitted entries, and a healthy node took them for a rollback.
+/// Regression test: a killed leader resumes with its uncommitted entries, and a healthy node mistook them for
+/// a rollback.
 #[tokio::test]
 async fn the_uncommitted_entries_of_a_deposed_leader_contradict_nothing() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! For tests: control planes in one process, joined by a network that can be cut, on tokio's own
-//! time (which only moves while all tasks wait).
+//! Test support: control planes in one process, connected by a network that can be partitioned. They run on
+//! tokio's paused clock, which advances only while all tasks wait.
 
 use super::{Bootstrap, ClusterId, Control, ControlParts, LinkError, Links, Map, NamespaceRow, Pending};
 use crate::map::NodeInfo;
@@ -22,10 +22,10 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Longer than anything may take: only a hang gets there.
+/// A timeout that only a hang can reach.
 const HANG: Duration = Duration::from_secs(120);
 
-/// tokio's time.
+/// A clock that follows tokio's time.
 struct TokioClock(Instant);
 
 impl Clock for TokioClock {
@@ -43,7 +43,7 @@ struct Running {
     store_id: StoreId,
     control: Control,
     links: Arc<TestLinks>,
-    /// Dropped when it ends, and with it all that it was asked.
+    /// Closed when the node stops, which aborts its pending requests.
     ends: watch::Receiver<()>,
 }
 
@@ -51,15 +51,15 @@ struct Running {
 struct Wires {
     /// Running nodes by address.
     running: BTreeMap<String, Running>,
-    /// From whom to whom nothing goes.
+    /// The blocked links, as (sender, receiver).
     cut: BTreeSet<(StoreId, StoreId)>,
     /// Only calls of this kind arrive.
     only: Option<&'static str>,
-    /// While there is bad weather: what becomes of each message is thrown.
+    /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
 }
 
-/// What becomes of a question or call.
+/// The delays and losses that apply to one question or call.
 #[derive(Clone, Copy, Default)]
 struct Delivery {
     there: Duration,
@@ -69,7 +69,7 @@ struct Delivery {
 }
 
 impl Wires {
-    /// Some messages take long, as on a loaded machine, and some get lost.
+    /// Draws the fate of a message: some take long, as on a loaded machine, and some are lost.
     fn delivery(&mut self) -> Delivery {
         let Some(dice) = &mut self.dice else { return Delivery::default() };
         let mut takes =
@@ -86,14 +86,14 @@ pub(super) struct TestNetwork {
     clock: Arc<TokioClock>,
 }
 
-/// A machine: its disk stays when the node on it ends.
+/// A machine, whose disk survives when its node stops.
 pub(super) struct Machine {
     pub(super) name: &'static str,
-    /// The name that its node has, if that is another one.
+    /// The name of the node, if it differs from the machine's.
     pub(super) called: Option<&'static str>,
     pub(super) store_id: StoreId,
     pub(super) port: u16,
-    /// Its operator says that it takes the place of another one.
+    /// Whether the operator has declared that this node replaces another one.
     pub(super) replaces: bool,
     dir: TempDir,
     running: Option<(Store, Control, watch::Sender<()>)>,
@@ -128,7 +128,7 @@ impl TestNetwork {
         }
     }
 
-    /// Cuts a node off, or joins it again.
+    /// Partitions a node from `others`, or heals the partition.
     pub(super) fn set_cut(&self, one: &Machine, others: &[&Machine], cut: bool) {
         let mut wires = self.wires.lock();
         for other in others {
@@ -142,7 +142,7 @@ impl TestNetwork {
         }
     }
 
-    /// Nothing goes from a node to others, or goes again; what they send arrives.
+    /// Blocks or unblocks the messages from a node to `others`. The opposite direction is not affected.
     pub(super) fn set_mute(&self, one: &Machine, others: &[&Machine], mute: bool) {
         let mut wires = self.wires.lock();
         for other in others {
@@ -155,12 +155,12 @@ impl TestNetwork {
         }
     }
 
-    /// From now on messages are late or lost, as the dice fall; `None` ends it.
+    /// Starts delaying and dropping messages at random; `None` stops that.
     pub(super) fn set_weather(&self, seed: Option<u64>) {
         self.wires.lock().dice = seed.map(fastrand::Rng::with_seed);
     }
 
-    /// Carries a question or call there, and its answer back.
+    /// Delivers a question or call, and its reply.
     async fn carry(
         &self,
         deadline: Duration,
@@ -182,7 +182,7 @@ impl TestNetwork {
             .unwrap_or_else(|_| Err(LinkError::Lost("too late".into())))
     }
 
-    /// Until `None` only calls of this kind arrive, by the name that they have in their bytes.
+    /// Delivers only calls of this kind, identified by the name in their encoding; `None` delivers all again.
     pub(super) fn set_only(&self, kind: Option<&'static str>) {
         self.wires.lock().only = kind;
     }
@@ -199,7 +199,7 @@ impl TestNetwork {
     }
 }
 
-/// Copies a store's folder, as an operator does.
+/// Copies a store's directory, as an operator would.
 pub(super) fn copy_folder(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -213,7 +213,7 @@ pub(super) fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// An answer, unless the node ends before it has one.
+/// Waits for a reply, and fails if the node stops first.
 async fn answered(
     mut ends: watch::Receiver<()>,
     answer: impl Future<Output = Result<Bytes, String>>,
@@ -224,7 +224,7 @@ async fn answered(
     }
 }
 
-/// The map of namespaces that a new store has.
+/// Returns the namespaces of a new store.
 pub(super) fn namespaces() -> BTreeMap<u16, NamespaceRow> {
     let row = |id: u16, mode| NamespaceRow {
         name: if id == 16 { "entity".to_owned() } else { id.to_string() },
@@ -248,7 +248,7 @@ impl Machine {
         self.try_start(bootstrap).await.unwrap();
     }
 
-    /// Starts it, if it may.
+    /// Starts the node, or returns the reason why it may not start.
     pub(super) async fn try_start(&mut self, bootstrap: Bootstrap) -> std::io::Result<()> {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.boots += 1;
@@ -256,7 +256,7 @@ impl Machine {
         settings.memory_bytes = 16 << 20;
         let store = loop {
             match Store::open(self.dir.path(), settings.clone(), Parts::real()) {
-                // openraft ended it but did not wait for it, and still holds it.
+                // openraft has shut down without waiting for its tasks, which still hold the store.
                 Err(kvorum_engine::Error::Locked { .. }) => {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
@@ -299,14 +299,14 @@ impl Machine {
         Ok(())
     }
 
-    /// Another machine with a copy of this one's folder.
+    /// Returns another machine with a copy of this one's directory.
     pub(super) fn copy(&self, name: &'static str) -> Machine {
         let copy = self.network.machine(name, self.store_id.0);
         copy_folder(self.dir.path(), copy.dir.path());
         Machine { boots: 1000 * (self.boots + 1), ..copy }
     }
 
-    /// Replaces the contents of the folder with those of an earlier copy, as a disk snapshot does.
+    /// Replaces the contents of the directory with those of an earlier copy, as a disk snapshot does.
     pub(super) fn roll_back(&self, snapshot: &Machine) {
         for entry in std::fs::read_dir(self.dir.path()).unwrap() {
             let path = entry.unwrap().path();
@@ -323,27 +323,27 @@ impl Machine {
         &self.running.as_ref().expect("it runs").1
     }
 
-    /// The node ends; what it made durable stays.
+    /// Stops the node. Its durable state is kept.
     pub(super) async fn stop(&mut self) {
         let (store, control, end) = self.running.take().expect("it runs");
         self.network.wires.lock().running.remove(&self.address());
         drop(end);
         control.shutdown().await;
-        // The caller drops it.
+        // Wait until callers have dropped their handles.
         while Arc::strong_count(&control.0) > 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         store.close().unwrap();
     }
 
-    /// Another disk in the same machine.
+    /// Gives the machine an empty disk with a new store id.
     pub(super) fn wipe(&mut self, store: u64) {
         assert!(self.running.is_none());
         self.dir = tempfile::tempdir().unwrap();
         self.store_id = StoreId(store);
     }
 
-    /// Waits until the node's map is as wanted.
+    /// Waits until the node's map satisfies `wanted`.
     pub(super) async fn sees(&self, what: &str, wanted: impl Fn(&Map) -> bool) -> Arc<Map> {
         let mut maps = self.control().changes();
         let waited = tokio::time::timeout(HANG, maps.wait_for(|map| wanted(map))).await;
@@ -355,8 +355,8 @@ impl Machine {
 }
 
 impl TestLinks {
-    /// A node with which there is a session: one of both knows the other's address. A session is
-    /// with a store: another disk at the same address is another node.
+    /// Returns the peer if there is a session with it, which requires that one side knows the other's
+    /// address. A session is with a store: another disk at the same address is another node.
     fn peer(&self, store: StoreId) -> Option<Running> {
         let address = self.peers.lock().get(&store).cloned()?;
         let found = self.network.at(self.me, &address).filter(|running| running.store_id == store);

@@ -27,7 +27,7 @@ pub(super) async fn three(network: &TestNetwork) -> Vec<Machine> {
     machines
 }
 
-/// The place of the raft leader among the machines, as one of the others sees it.
+/// Returns the index of the Raft leader among the machines, as the first machine sees it.
 pub(super) fn leader(machines: &[Machine]) -> usize {
     let leader = machines[0].control().status().leader.expect("there is a leader");
     machines.iter().position(|machine| machine.store_id == leader).expect("one of them")
@@ -130,7 +130,7 @@ async fn a_name_is_free_elsewhere_only_after_a_long_silence() {
     twin.start(Bootstrap::Join(a.address())).await;
     let seconds = std::time::Duration::from_secs;
     tokio::time::sleep(seconds(8)).await;
-    // Silent for longer than a node takes to count as dead.
+    // Stay silent for long enough to be considered dead.
     network.set_cut(&b, &[&a], true);
     tokio::time::sleep(seconds(3)).await;
     network.set_cut(&b, &[&a], false);
@@ -150,7 +150,7 @@ async fn a_name_is_free_elsewhere_only_after_a_long_silence() {
     a.stop().await;
 }
 
-/// Members at work, as far as the control plane can tell: managers lead at once, learners are ready at once.
+/// Simulates the reports of a machine's replicas: managers lead, and learners catch up, immediately.
 fn lead(machine: &Machine) {
     let control = machine.control();
     for (shard, row) in &control.map().shards {
@@ -165,7 +165,7 @@ fn lead(machine: &Machine) {
     }
 }
 
-/// Waits until the map is as wanted at the first of the machines, the members of all of them being at work.
+/// Simulates the replicas of all machines until the map of the first one satisfies `wanted`.
 pub(super) async fn work_until(machines: &[Machine], what: &str, wanted: impl Fn(&Map) -> bool) {
     let working = async {
         let mut looks = tokio::time::interval(std::time::Duration::from_millis(50));
@@ -203,7 +203,7 @@ async fn copies_and_voters_grow_as_nodes_join_and_a_dead_leaders_shards_move() {
     let [a, b, c] = [machines[0].store_id, machines[1].store_id, machines[2].store_id];
     let spread = |map: &Map| [a, b, c].iter().all(|store| map.managed()[store] >= 5);
     work_until(&machines, "the leaders spread", spread).await;
-    // Whichever node leads the control plane, its death is also that of its shards' leaders.
+    // Stopping the control plane's leader also stops the shard leaders on that node.
     let dead = leader(&machines);
     let gone = machines[dead].store_id;
     machines[dead].stop().await;
@@ -222,7 +222,7 @@ async fn a_peer_with_a_new_disk_founds_no_second_cluster() {
     let cluster = machines[0].control().map().cluster;
     let before = machines[1].store_id;
     machines[1].stop().await;
-    // The lowest id of all: were they all new, this one would found the cluster.
+    // Use the lowest store id: if all nodes were new, this one would found the cluster.
     machines[1].wipe(5);
     machines[1].start(list).await;
     let new = machines[1].store_id;
@@ -245,8 +245,8 @@ async fn a_node_that_is_not_on_the_list_says_so() {
     a.stop().await;
 }
 
-/// A node whose openraft had stopped knew no Raft leader any more: its `NAMESPACE` commands, and
-/// joins through it, timed out although the other nodes were well.
+/// Regression test: a node whose openraft had stopped no longer knew the Raft leader. Its `NAMESPACE`
+/// commands, and joins through it, timed out although the other nodes were healthy.
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_openraft_has_stopped_gets_changes_to_the_leader() {
     for led in [false, true] {
@@ -254,7 +254,8 @@ async fn a_node_whose_openraft_has_stopped_gets_changes_to_the_leader() {
         let mut machines = three(&network).await;
         let leader = leader(&machines);
         let stopped = if led { leader } else { (leader + 1) % 3 };
-        // As after a failed write: for good. The node continues to send and receive heartbeats.
+        // Stop openraft permanently, as a failed write does. The node continues to send and receive
+        // heartbeats.
         machines[stopped].control().0.raft.shutdown().await.unwrap();
         let done = machines[stopped].control().change(create("jobs")).await;
         assert_eq!(done, Ok(Applied::Namespace(17)), "it led before: {led}");
@@ -267,8 +268,8 @@ async fn a_node_whose_openraft_has_stopped_gets_changes_to_the_leader() {
     }
 }
 
-/// openraft stops for good at a failed write, and closed the channel of maps. That ended the thread
-/// that ticks the shards, and a node with a failed disk went on leading them.
+/// Regression test: openraft stops permanently at a failed write, which closed the map channel. That ended
+/// the thread that ticks the shards, and a node with a failed disk kept leading them.
 #[tokio::test(start_paused = true)]
 async fn watchers_of_the_map_continue_though_openraft_has_stopped() {
     let network = TestNetwork::new();
@@ -278,7 +279,7 @@ async fn watchers_of_the_map_continue_though_openraft_has_stopped() {
     a.sees("a map with its start", is_registered).await;
     let mut maps = a.control().changes();
     maps.mark_unchanged();
-    // As after a failed write: for good.
+    // Stop openraft permanently, as a failed write does.
     a.control().0.raft.shutdown().await.unwrap();
     let told = tokio::time::timeout(std::time::Duration::from_secs(5), maps.changed()).await;
     assert!(told.is_err(), "the last map holds, and no node is removed");

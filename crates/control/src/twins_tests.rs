@@ -1,4 +1,5 @@
-//! Two folders with one store, and nodes that all move at once: whole control planes in one process.
+//! Tests with whole control planes in one process: two directories with the same store, and nodes that all
+//! change their addresses at once.
 
 use super::test_network::{Machine, TestNetwork, peers};
 use super::tests::{create, has, three};
@@ -6,7 +7,7 @@ use super::{Applied, Bootstrap, ControlError};
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The error of a machine that must not start.
+/// Returns the startup error of a machine that must not start.
 async fn refused(machine: &mut Machine) -> String {
     let error = machine.try_start(Bootstrap::Alone).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ResourceBusy);
@@ -19,7 +20,7 @@ async fn stop(machines: &mut [Machine]) {
     }
 }
 
-/// A copy had the store id, the log and the votes of the first folder, and voted beside it.
+/// Regression test: a copy had the store id, the log and the votes of the original, and voted alongside it.
 #[tokio::test(start_paused = true)]
 async fn a_copied_folder_takes_no_part_while_the_first_one_lives() {
     let network = TestNetwork::new();
@@ -31,7 +32,7 @@ async fn a_copied_folder_takes_no_part_while_the_first_one_lives() {
     stop(&mut machines).await;
 }
 
-/// The others can't say anything while they have no leader, and the first folder may be about to be started.
+/// The other nodes cannot decide anything while they have no leader, and the original may be about to start.
 #[tokio::test(start_paused = true)]
 async fn without_a_leader_a_copy_waits_and_the_first_folder_does_not() {
     let network = TestNetwork::new();
@@ -40,7 +41,7 @@ async fn without_a_leader_a_copy_waits_and_the_first_folder_does_not() {
     stop(&mut machines).await;
     let starting = async { copy.try_start(Bootstrap::Alone).await.unwrap_err().to_string() };
     let others = async {
-        // One of the others alone can't change anything, also not with the copy.
+        // A single other node cannot change anything, not even together with the copy.
         machines[1].start(Bootstrap::Alone).await;
         tokio::time::sleep(Duration::from_secs(12)).await;
         let changed = machines[1].control().change(create("lost")).await;
@@ -55,8 +56,7 @@ async fn without_a_leader_a_copy_waits_and_the_first_folder_does_not() {
     stop(&mut machines).await;
 }
 
-/// A copy that was made before the first folder was started again is outdated for good, also when
-/// the first one is not in use.
+/// A copy made before the original was restarted is permanently outdated, even if the original is not in use.
 #[tokio::test(start_paused = true)]
 async fn an_outdated_copy_never_takes_part() {
     let network = TestNetwork::new();
@@ -97,7 +97,7 @@ async fn a_folder_that_was_moved_goes_on_and_the_one_it_was_copied_from_does_not
     stop(&mut machines).await;
 }
 
-/// Each knew only where the others had been.
+/// Regression test: each node knew only the previous addresses of the others.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_all_move_at_once_meet_again() {
     for by_list in [true, false] {

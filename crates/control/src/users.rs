@@ -1,4 +1,4 @@
-//! Changes of the users, which the cluster map has.
+//! Changes to the users, which are stored in the cluster map.
 
 use super::{Control, ControlError, Inner};
 use crate::change::{Answers, Applied, Change};
@@ -7,10 +7,12 @@ use kvorum_catalog::users::UsersChange;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Control {
-    /// Changes the users. Returns their new version; `None`: they have changed since the version that the change was made for.
+    /// Changes the users. Returns their new version, or `None` if they have changed since the version that
+    /// `change` is based on.
     ///
     /// # Errors
-    /// As [`Control::change`]; and while a node is there whose release knows no users: it could not follow the map any more.
+    /// As [`Control::change`]. Also fails while a live node runs a release without users, because that node
+    /// could no longer apply the log.
     pub async fn change_users(&self, change: UsersChange) -> Result<Option<u64>, ControlError> {
         self.0.change_users(change).await
     }
@@ -41,7 +43,7 @@ impl Inner {
         }
     }
 
-    /// Brings a long change into the log piece by piece. Returns the number of its pieces' change.
+    /// Proposes a large change piece by piece. Returns the id that identifies its pieces.
     pub(super) async fn send_pieces(&self, text: &str) -> Result<u64, ControlError> {
         let number = self.proposals.fetch_add(1, Relaxed);
         let of = xxhash_rust::xxh3::xxh3_64(&[self.me.0, self.boot, number].map(u64::to_le_bytes).concat());

@@ -1,4 +1,5 @@
-//! Who votes in the control plane: up to five nodes, an odd number, the living before the dead, and those that drain only if there are not enough others.
+//! Chooses the voters of the control plane: an odd number of up to five nodes. Live nodes are preferred to
+//! dead ones, and draining nodes vote only if there are not enough others.
 
 use crate::decommission::{name_of, names};
 use crate::detector::View;
@@ -7,18 +8,19 @@ use crate::map::{Map, NodeState};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A voter that is silent for so long gives its place to a living node, if there is one.
+/// A voter that has been silent for this long is replaced by a live node, if there is one.
 const REPLACE_AFTER_MICROS: u64 = 10_000_000;
 
-/// A node that has left gets the log for so long: it is to hear of it, and what it has in flight with others ends.
+/// A removed node keeps receiving the log for this long, so that it learns of its removal and its in-flight
+/// requests finish.
 const PARTING_MICROS: u64 = 3_000_000;
 
-/// The nodes that have left, and since when, as far as this raft leader saw it.
+/// The nodes that have left, and when this Raft leader first saw that.
 #[derive(Debug, Default)]
 pub(crate) struct Parting(BTreeMap<StoreId, u64>);
 
 impl Parting {
-    /// Those of whom nothing more is to be expected, at `now` microseconds.
+    /// Returns the removed nodes whose grace period has ended at `now` (microseconds).
     pub(crate) fn over(&mut self, map: &Map, now: u64) -> BTreeSet<StoreId> {
         let left = map.nodes.iter().filter(|(_, row)| row.state == NodeState::Left);
         self.0 = left.map(|(store, _)| (*store, self.0.get(store).copied().unwrap_or(now))).collect();
@@ -27,22 +29,22 @@ impl Parting {
     }
 }
 
-/// One step of openraft's membership.
+/// One change to openraft's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum VoterStep {
-    /// The node gets the log.
+    /// Add the node as a learner, which receives the log.
     Learn(StoreId),
-    /// These vote, and only these.
+    /// Make exactly these nodes the voters.
     Vote(BTreeSet<StoreId>),
-    /// This node, which leads the log and is to vote no more, lets another one lead it first:
-    /// openraft's leader continues when it votes no more, and then makes no progress.
+    /// Let another node become the Raft leader before this one loses its vote. openraft's leader stays in
+    /// office without a vote, and then makes no progress.
     Yield,
-    /// The node gets nothing any more.
+    /// Remove the node, which stops receiving the log.
     Forget(StoreId),
 }
 
 impl VoterStep {
-    /// It, for people.
+    /// Describes the step for the log.
     pub(crate) fn told(&self, map: &Map) -> String {
         match self {
             VoterStep::Learn(store) => format!("{} gets its log", name_of(map, *store)),
@@ -53,7 +55,8 @@ impl VoterStep {
     }
 }
 
-/// The next step, seen from the raft leader `me`: `nodes` get the log, `voters` of them vote; of `parted` nothing more is to be expected.
+/// Returns the next membership change for the Raft leader `me`. `nodes` receive the log, `voters` are those
+/// of them that vote, and `parted` are the removed nodes whose grace period has ended.
 pub(crate) fn next_step(
     map: &Map,
     view: &View,
@@ -91,8 +94,8 @@ fn choose(
     voters: &BTreeSet<StoreId>,
 ) -> BTreeSet<StoreId> {
     let managed = map.managed();
-    // During a leadership transfer, writes wait for the target: no time for an election of the
-    // control plane.
+    // Writes wait during a shard's leadership transfer, so avoid a control plane election until the node
+    // leads nothing.
     let leads = |store: &StoreId| managed.get(store).is_some_and(|count| *count > 0);
     let stays = |store: &StoreId| match map.state(*store) {
         NodeState::Left => false,

@@ -1,4 +1,5 @@
-//! How a node is let into the cluster, and when it takes the place of another one: a new store under the name of a node makes that one's store leave for good.
+//! Handles join requests, including replacements: admitting a new store under the name of an existing node
+//! permanently removes that node's store.
 
 use super::{ControlError, Inner};
 use crate::change::Change;
@@ -7,16 +8,18 @@ use crate::map::{ClusterId, NodeInfo, NodeRow, NodeState};
 use crate::message::Welcome;
 use kvorum_sync::StoreId;
 
-/// A node from another address takes the place of its name after so long a silence: the name may be a mistake, and the node of that name about to be started again.
+/// A node at a different address takes over a name only after its holder has been silent for this long. The
+/// name may be a mistake, and its holder may be about to restart.
 const NAME_FREE_AFTER_MICROS: u64 = 600_000_000;
 
-/// The same, if an operator says that the other one is gone: longer than a pause or a cut that the shards bridge by themselves.
+/// The required silence if an operator has declared the holder gone. It is longer than a pause or a partition
+/// that the shards bridge by themselves.
 const REPLACED_AFTER_MICROS: u64 = 5_000_000;
 
-/// How long the node of a name must have been silent before this one gets its place.
+/// Returns how long the holder of a name must have been silent before `new` may replace it.
 fn free_after(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
     if before.info.peer == new.peer {
-        // The address was free, so the other one has ended: its disk was lost.
+        // The address was free, so the previous process has ended: its disk was lost.
         DEAD_AFTER_MICROS
     } else if replaces {
         REPLACED_AFTER_MICROS
@@ -26,7 +29,7 @@ fn free_after(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
 }
 
 impl Inner {
-    /// Lets a node in, or says why not.
+    /// Admits a node, or returns the reason why not.
     pub(super) async fn welcome(
         &self,
         store: StoreId,
@@ -84,7 +87,7 @@ impl Inner {
     }
 }
 
-/// Why a name is not free. The same text each time: it is logged when it changes.
+/// Explains why a name is not free. The text must be stable, because it is logged whenever it changes.
 fn taken(row: &NodeRow, silent: u64, free_after: u64) -> String {
     let NodeInfo { name, peer, .. } = &row.info;
     let state = if silent < DEAD_AFTER_MICROS { "runs" } else { "may come back" };

@@ -1,7 +1,6 @@
-//! Finds nodes that came back with other addresses while no peer could be informed, as when all of
-//! them do at once: this node asks at the addresses that it was started with. It opens sessions
-//! with the nodes that it finds there, and sends them its own address; then the map gets it from
-//! them.
+//! Finds nodes that restarted with new addresses while no peer could be informed, as when all of them move at
+//! once. This node probes the addresses that it was started with, opens sessions with the nodes that it
+//! finds, and sends them its own address, which they then record in the map.
 
 use super::Inner;
 use crate::map::{Life, Map, NodeInfo, NodeRow};
@@ -10,30 +9,30 @@ use kvorum_sync::StoreId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is checked whether a node is silent, and whether it is at another address; less and
-/// less often as long as none is found.
+/// The interval between checks for silent nodes that may have moved. It grows for as long as a node stays
+/// missing.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(10);
 
 /// A node that is silent for this long may have moved.
 const SILENT_MICROS: u64 = 1_000_000;
 
-/// One question to one address.
+/// The timeout for one question to one address.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Telling where this node is takes a round of the control plane.
+/// The timeout for announcing this node's address, which needs a consensus round of the control plane.
 const TOLD_WITHIN: Duration = Duration::from_secs(12);
 
-/// Where a node was found.
+/// The new address at which a node was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Moved {
-    /// What the map said then: if it says something else, that is newer.
+    /// The address in the map at that time. If the map has a different one now, the map is newer.
     from: String,
     to: String,
 }
 
 impl Inner {
-    /// Where a node is reached, by all that is known.
+    /// Returns the most recent known address of a node.
     pub(super) fn address_of(&self, store: StoreId, row: &NodeRow) -> String {
         let mut moved = self.moved.lock();
         match moved.get(&store) {
@@ -46,7 +45,7 @@ impl Inner {
         }
     }
 
-    /// Asks at the addresses that the node was started with, as long as a node is silent.
+    /// Probes the addresses that this node was started with, whenever a node is silent.
     pub(super) async fn look_for_the_moved(self: Arc<Inner>, given: Vec<String>) {
         let given: Vec<String> = given.into_iter().filter(|address| *address != self.info.peer).collect();
         if given.is_empty() {
@@ -80,7 +79,7 @@ impl Inner {
         map.addresses().iter().any(|(store, _)| *store != self.me && is_silent(*store))
     }
 
-    /// A store answered at an address.
+    /// Records that `store` replied at `address`.
     fn found(&self, map: &Map, store: StoreId, address: &str) {
         let Some(row) = map.nodes.get(&store).filter(|_| store != self.me) else { return };
         if self.address_of(store, row) == address {
@@ -93,7 +92,8 @@ impl Inner {
         self.follow_map();
     }
 
-    /// Tells a node where this one is, which then tells the map: this one may not hear the leader, nor be heard by it.
+    /// Sends this node's address to another node, which records it in the map. This node may have no
+    /// connection with the leader in either direction.
     async fn announce_address(&self, map: &Map, address: &str) -> bool {
         let info = NodeInfo { life: Life::default(), ..self.info.clone() };
         let question = Question::Join { store: self.me, info, cluster: Some(map.cluster), replaces: false };

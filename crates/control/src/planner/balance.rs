@@ -1,17 +1,17 @@
-//! Evens out leaders, and then replicas, when nothing else is to be done.
+//! Balances leaders, and then replicas, when no other change is pending.
 
 use super::super::map::{LeaderChange, NodeState, ShardId, ShardRow};
 use super::{Change, Round, SETTLED_MICROS, Watched};
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
 
-/// Least time between two steps.
+/// The minimum time between two balancing steps.
 pub(super) const EVERY_MICROS: u64 = 1_000_000;
 /// The most leaders that one step moves. The next step waits until all of them lead.
 const LEADERS_MOVED_MAX: usize = 256;
 
 impl Round<'_> {
-    /// The next changes that make the cluster more even.
+    /// Returns the changes of the next balancing step.
     pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, Watched>) -> Vec<Change> {
         let (map, now) = (self.map, self.view.now);
         let long = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
@@ -42,7 +42,8 @@ impl Round<'_> {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
     }
 
-    /// Moves leaders to nodes that lead fewer shards of their namespace or, with `evens_totals`, as many and fewer in all.
+    /// Moves leaders to nodes that lead fewer shards of their namespace. With `evens_totals`, a tie is
+    /// decided by the total number of shards led.
     fn move_leaders(&mut self, settled: &[(&ShardId, &ShardRow)], evens_totals: bool) -> Vec<Change> {
         let mut of_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
         for (shard, row) in &self.map.shards {

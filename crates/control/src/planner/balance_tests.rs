@@ -5,8 +5,8 @@ use super::super::map::ShardId;
 use super::tests::{A, B, C, Case, SECOND};
 use kvorum_sync::{Epoch, StoreId};
 
-/// A minute in which every nominated node leads at once. Answers how many shards `store` leads
-/// then.
+/// Runs for a minute in which every nominated node leads immediately. Returns how many shards `store` then
+/// leads.
 fn led_by(case: &mut Case, store: StoreId) -> usize {
     for _ in 0..60 {
         case.wait(SECOND);
@@ -22,8 +22,8 @@ fn led_by(case: &mut Case, store: StoreId) -> usize {
     case.map.managed().get(&store).copied().unwrap_or_default()
 }
 
-/// To balance leaders, a node that was still catching up was nominated ten seconds after its
-/// return. The shard was unavailable until the node had everything.
+/// Regression test: to balance leaders, a node that was still catching up was nominated ten seconds after its
+/// return. The shard was unavailable until the node had caught up.
 #[test]
 fn a_node_that_came_back_leads_nothing_before_it_has_what_it_missed() {
     let mut case = Case::with_shards(&[A, B, C], 6);

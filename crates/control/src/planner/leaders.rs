@@ -1,15 +1,17 @@
-//! When a shard gets a new manager, and whom.
+//! Decides when a shard gets a new manager, and which member it is. A manager is nominated when:
 //!
-//! - It has none yet.
-//! - Its leader asks.
-//! - Its leader is dead, or a majority of its members misses it. **Never** while a majority of its members hears it: that this node does not
-//!   hear it may be this node's trouble.
-//! - The manager does not get to lead.
-//! - Its node has a far slower disk than the others, a wrong clock or a broken link, or its replica is damaged.
+//! - The shard has none yet.
+//! - The leader requests it.
+//! - The leader is dead, or a majority of the members has lost contact with it. This **never** applies while
+//!   a majority hears the leader: if this node does not, the fault may be this node's.
+//! - The manager fails to become leader.
+//! - The leader's node has a much slower disk than the others, a wrong clock or a broken link, or its replica
+//!   is damaged.
 //!
-//! A node that drains or is removed asks by itself, once nothing that it leads is in flight: so nothing ends unknown.
+//! A draining or leaving node requests the change itself, once the shard has nothing in flight, so that no
+//! write ends with an unknown outcome.
 //!
-//! The more often a shard was nominated without settling, the longer it is left alone.
+//! Repeated nominations of a shard that does not settle back off exponentially.
 
 use super::super::detector::DEAD_AFTER_MICROS;
 use super::super::map::{LeaderChange, NodeState, Nomination, ShardId, ShardRow};
@@ -17,34 +19,36 @@ use super::super::placement;
 use super::{Change, Round, Watched};
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 
-/// A manager that does not lead after so long is replaced. It would have asked before: Sync gives it two seconds.
+/// A manager that has not become leader after this long is replaced. Normally it asks for that earlier,
+/// because Sync gives it two seconds.
 const STUCK_MICROS: u64 = 3_000_000;
 
-/// How long a manager may wait for a member that is receiving a transfer. It doubles with each epoch that was no success.
+/// How long a manager may wait for a member that is receiving a transfer. Doubles with each failed epoch.
 const TRANSFER_MICROS: u64 = 30_000_000;
-/// Least time between two nominations of a shard; doubles with each epoch that was no success.
+/// The minimum time between two nominations of a shard. Doubles with each failed epoch.
 const GAP_MICROS: u64 = 500_000;
 
-/// The gap doubles so often at most: eight seconds.
+/// The maximum number of doublings, which limits the gap to eight seconds.
 const GAP_DOUBLINGS_MAX: u32 = 4;
 
-/// Why a new manager is named.
+/// The reason for a nomination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Why {
-    /// There was none.
+    /// The shard has had no manager yet.
     First,
-    /// The same one needs a higher epoch.
+    /// The same manager needs an epoch above this one.
     Higher(Epoch),
-    /// Another one, if there is one; above this epoch.
+    /// Nominate a different member if possible, above this epoch.
     Another(Epoch),
-    /// Another one that stays; if there is none any more, the same one: it takes nothing before there is a new epoch. Above this epoch.
+    /// Nominate a member on a node that stays, above this epoch. If there is none, nominate the same manager
+    /// again, because it accepts nothing until there is a new epoch.
     Drain(Epoch),
-    /// Only another one whose store and clock are good.
+    /// Nominate a different member, but only one with a healthy store and clock.
     Unfit,
 }
 
 impl Round<'_> {
-    /// The shard's next epoch, if it is time for one. The members stay.
+    /// Returns the shard's next nomination, if one is due. The members do not change.
     pub(super) fn next_leader(
         &mut self,
         shard: ShardId,
@@ -81,7 +85,7 @@ impl Round<'_> {
         };
         let reason = match why {
             Why::Unfit if before.is_some_and(|before| self.slow.contains(&before)) => LeaderChange::SlowDisk,
-            // A leader that asks names the epoch that it has.
+            // A leader that requests a change gives its own epoch, so zero means a timeout.
             Why::Another(Epoch::ZERO) => LeaderChange::Timeout,
             _ => LeaderChange::Transfer,
         };
@@ -89,8 +93,8 @@ impl Round<'_> {
         Some(self.nominate(shard, row, above, manager, members, reason))
     }
 
-    /// Whether a member may be heard in a moment, or was heard a moment ago and may be about to hear the others: then it may be about to lead
-    /// its share.
+    /// Returns whether a member is still starting: its first heartbeat is expected, or has only just arrived
+    /// and it does not hear a majority yet. Waiting for it lets it lead its share of the shards.
     fn comes_up(&self, store: StoreId, members: &Members) -> bool {
         let since = self.view.alive.get(&store);
         let is_young = since.is_some_and(|since| self.view.now.saturating_sub(*since) < DEAD_AFTER_MICROS);
@@ -153,12 +157,13 @@ impl Round<'_> {
             && self.view.now.saturating_sub(watched.since) < timeout
     }
 
-    /// Whether a majority of the acting members hears the leader, or may hear it: of whom nothing is known yet is not counted against it.
+    /// Returns whether a majority of the acting members hears the leader. Members whose state is not known
+    /// yet are assumed to hear it.
     fn is_heard(&self, shard: ShardId, last: &Nomination) -> bool {
         let members = &last.membership.new;
         let hearing = members.as_slice().iter().copied().filter(|member| {
             if *member == last.manager {
-                // It runs if any node receives its heartbeats.
+                // The leader counts as running if any member receives its heartbeats.
                 let others = members.as_slice().iter();
                 return !self.view.is_dead(*member)
                     || others.into_iter().any(|other| self.hears(*other, *member));
@@ -184,7 +189,7 @@ impl Round<'_> {
         listener != speaker && self.view.is_alive(listener) && self.view.hears(listener, speaker)
     }
 
-    /// Whether a member says that the leader of just this epoch is silent to it.
+    /// Returns whether a member reports having lost contact with the leader of exactly this epoch.
     fn misses(&self, shard: ShardId, last: &Nomination, member: StoreId) -> bool {
         let said = self.view.missing.get(&shard).and_then(|by| by.get(&member));
         said.is_some_and(|(epoch, _)| *epoch == last.epoch)
@@ -195,7 +200,8 @@ impl Round<'_> {
         matches!(self.map.state(store), NodeState::Draining | NodeState::Leaving)
     }
 
-    /// Another manager than the one before, of a node that rather leads than that one.
+    /// Returns a manager other than `before`, on a node that is up or whose state is better suited to
+    /// leading.
     fn transfer_target(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
         let rank = |store: StoreId| self.map.state(store).reluctance();
         let best = self.best(shard, row, before)?;
@@ -203,15 +209,15 @@ impl Round<'_> {
         (Some(best) != before && is_better).then_some(best)
     }
 
-    /// As [`Round::transfer_target`], but only one whose store and clock are good.
+    /// Like [`Round::transfer_target`], but returns only a member with a healthy store and clock.
     fn fit_target(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
         self.transfer_target(shard, row, before)
             .filter(|best| !self.unfit.contains_key(best) && self.view.is_sound(shard, *best))
     }
 
-    /// The best manager among the members: reachable, on a node that stays, with a correct clock
-    /// and a sound store, itself reaching a majority; then the furthest ahead, then the one that
-    /// manages least. The previous one only if there is no other.
+    /// Returns the best manager among the reachable members. Prefers one on a node that stays, with a correct
+    /// clock and a sound store, that reaches a majority itself; then the most up-to-date one, then the one
+    /// that manages the fewest shards. The previous manager is chosen only if there is no other.
     fn best(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
@@ -236,7 +242,7 @@ impl Round<'_> {
             )
         };
         let heard = members.as_slice().iter().copied().filter(|store| self.is_here(*store));
-        // A member of the last nomination's list may lead already; one that is on its way out should not.
+        // Prefer the members of the latest nomination: a member that is being removed should not lead.
         let staying: Vec<StoreId> = heard.clone().filter(|store| acting.contains(*store)).collect();
         let candidates = if staying.is_empty() { heard.collect() } else { staying };
         candidates.into_iter().min_by_key(|store| rank(*store))

@@ -1,5 +1,5 @@
-//! The members of a shard: changed one at a time, in an epoch that has a leader, and never so that
-//! the reachable ones are no majority.
+//! Plans the membership changes of a shard. Members change one at a time, only in an epoch that has a leader,
+//! and only if the reachable members remain a majority.
 
 use super::super::map::{LeaderChange, NodeState, ShardId, ShardRow};
 use super::super::placement;
@@ -7,13 +7,13 @@ use super::{Change, Round, SUCCESS_MICROS, Watched};
 use kvorum_catalog::settings::REPLICATION_MAX;
 use kvorum_sync::{Epoch, Members, StoreId};
 
-/// Learners that one node catches up with at the same time.
+/// The maximum number of learners on one node at a time.
 const LEARNING_PER_NODE_MAX: usize = 4;
 
-/// Learners of the whole cluster.
+/// The maximum number of learners in the whole cluster.
 const LEARNING_MAX: usize = 32;
 
-/// A learner whose node is silent for so long is given up.
+/// A learner is dropped when its node has been silent for this long.
 const LEARNER_TIMEOUT_MICROS: u64 = 30_000_000;
 
 impl Round<'_> {
@@ -41,7 +41,8 @@ impl Round<'_> {
         Some(Change::Learners { shard, last: epoch, learners })
     }
 
-    /// The list without a member that never comes back: it can't be missed, and counts against every majority.
+    /// Returns the member list without a member that has left the cluster, which contributes nothing and
+    /// makes every majority harder to reach.
     fn without_left(&self, row: &ShardRow, manager: StoreId) -> Option<Members> {
         let left = |store: &StoreId| self.map.state(*store) == NodeState::Left && *store != manager;
         let members = row.members();
@@ -62,7 +63,7 @@ impl Round<'_> {
         self.without(row.members(), damaged).filter(|_| can_spare && !self.view.is_damaged(shard, manager))
     }
 
-    /// The list with a learner that holds all it needs.
+    /// Returns the member list extended by a learner that has caught up.
     fn with_ready(&self, shard: ShardId, row: &ShardRow, epoch: Epoch) -> Option<Members> {
         let ready = self.view.ready.get(&shard)?;
         let members = row.members();
@@ -86,8 +87,8 @@ impl Round<'_> {
         }
     }
 
-    /// The surplus among `stores`, if they are too many: a doomed one first, then an unreachable
-    /// one, then the most costly.
+    /// Returns the store to remove if `stores` has too many: first one that is due to be replaced, then an
+    /// unreachable one, then the most costly.
     fn least_needed(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
         // A manager that is itself the surplus transfers its leadership first.
         if stores.len() - usize::from(self.is_doomed(manager)) <= self.map.wanted(shard.namespace) {
@@ -114,7 +115,8 @@ impl Round<'_> {
         self.has_majority(&rest).then_some(rest)
     }
 
-    /// Another list of learners: without those that are gone for long, or with a new one.
+    /// Returns a changed list of learners: without those that can no longer become members, or with a new
+    /// one.
     fn learners(&mut self, shard: ShardId, row: &ShardRow) -> Option<Members> {
         let (members, learners) = (row.members(), &row.learners);
         let lost = |store: &StoreId| {
@@ -170,7 +172,8 @@ impl Round<'_> {
         matches!(self.map.state(store), NodeState::Up | NodeState::Draining)
     }
 
-    /// Whether a member is to be replaced: its node goes, or was silent for too long.
+    /// Returns whether a member must be replaced, because its node is being removed or has been silent for
+    /// too long.
     fn is_doomed(&self, store: StoreId) -> bool {
         match self.map.state(store) {
             NodeState::Leaving | NodeState::Left => true,

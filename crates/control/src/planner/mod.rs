@@ -1,5 +1,6 @@
-//! What is to be changed: a function of the map and of what the heartbeats say, run by the raft leader. It keeps only what damps it; a new
-//! leader begins without and gets to the same end. Whatever it says is judged once more when it is applied.
+//! The planner, run by the Raft leader, derives changes from the map and the heartbeats. Its only state
+//! serves to damp changes, so a new leader can start without it and reaches the same result. Every change is
+//! validated again when it is applied.
 
 mod balance;
 #[cfg(test)]
@@ -22,30 +23,31 @@ use super::map::{LeaderChange, Map, NodeState, ShardId, ShardRow};
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Changes of one entry.
+/// The maximum number of changes in one log entry.
 pub(crate) const PROPOSAL_CHANGES_MAX: usize = 1024;
 
-/// An epoch that has lasted so long was a success: what came before it damps nothing any more, and its members may change.
+/// An epoch that has had a leader for this long counts as successful: the backoff is reset, and its members
+/// may change.
 const SUCCESS_MICROS: u64 = 1_000_000;
 
-/// After so long in one epoch, with all nodes heard, a shard may be moved to spread leaders and shards.
+/// A shard may be rebalanced once it has been led in one epoch, and all nodes have been alive, for this long.
 const SETTLED_MICROS: u64 = 10_000_000;
 
-/// An unfit member (its store poisoned, full, damaged, on a slow disk; its clock wrong) is named
-/// manager again only after this long, unless there is no other.
+/// An unfit member (with a poisoned, full or damaged store, a slow disk or a wrong clock) is nominated again
+/// only after this long, unless there is no other.
 const UNFIT_MICROS: u64 = 30_000_000;
 
-/// Times of the planner.
+/// The timeouts of the planner.
 #[derive(Debug, Clone)]
 pub(crate) struct PlannerConfig {
-    /// A node that is silent for so long is called down.
+    /// A node is marked as down after this much silence.
     pub down_after_micros: u64,
-    /// A node that is down for so long has its members replaced.
+    /// The replicas of a node are replaced after this much silence.
     pub replace_after_micros: u64,
 }
 
 impl PlannerConfig {
-    /// The usual times, or short ones for stress tests.
+    /// Returns the default timeouts, or shorter ones for stress tests.
     pub(crate) fn new(stress: bool) -> PlannerConfig {
         let usual = PlannerConfig::default();
         if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }
@@ -63,13 +65,13 @@ impl Default for PlannerConfig {
 pub(crate) struct Planner {
     config: PlannerConfig,
     shards: BTreeMap<ShardId, Watched>,
-    /// Whose store or clock was no good to lead with, and when last.
+    /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
     balanced: u64,
 }
 
-/// What the planner remembers of a shard.
+/// The planner's state for one shard.
 #[derive(Debug, Default, Clone)]
 struct Watched {
     epoch: Epoch,
@@ -77,25 +79,25 @@ struct Watched {
     since: u64,
     /// When its manager was first seen to lead.
     led: Option<u64>,
-    /// Nominations since the last epoch that was a success.
+    /// The number of nominations since the last successful epoch.
     attempts: u32,
 }
 
-/// One round.
+/// The working state of one planning round.
 struct Round<'a> {
     map: &'a Map,
     view: &'a View,
     config: &'a PlannerConfig,
     unfit: &'a BTreeMap<StoreId, u64>,
-    /// Whose disks are far slower than the others'.
+    /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
     /// Where the replicas are, this round's changes included.
     spread: spread::Spread<'a>,
     /// The replica that each shard with one too many is going to lose.
     surplus: BTreeMap<ShardId, StoreId>,
-    /// Shards by manager, this round's changes included.
+    /// The number of shards per manager, this round's changes included.
     managed: BTreeMap<StoreId, usize>,
-    /// Learners by node.
+    /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
     changes: Vec<Change>,
 }
@@ -105,7 +107,7 @@ impl Planner {
         Planner { config, ..Planner::default() }
     }
 
-    /// What is to be changed now.
+    /// Returns the changes to propose now.
     pub(crate) fn plan(&mut self, map: &Map, view: &View) -> Vec<Change> {
         self.observe(map, view);
         let mut learning = BTreeMap::new();
@@ -186,19 +188,20 @@ impl Planner {
 }
 
 impl Round<'_> {
-    /// Whether the last nominated manager says that it leads, and the map does not know.
+    /// Returns whether the latest nominated manager reports that it leads, and the map does not reflect that
+    /// yet.
     fn reports_led(&self, shard: ShardId, row: &ShardRow) -> bool {
         let Some((epoch, manager)) = row.manager() else { return false };
         let said = self.view.led.get(&shard).and_then(|by| by.get(&manager));
         !row.is_led() && said == Some(&epoch)
     }
 
-    /// Whether a majority of these is heard.
+    /// Returns whether a majority of `members` is alive and has not left.
     fn has_majority(&self, members: &Members) -> bool {
         members.is_majority(members.as_slice().iter().copied().filter(|store| self.is_here(*store)))
     }
 
-    /// Whether a node is heard and has not left.
+    /// Returns whether a node is alive and has not left.
     fn is_here(&self, store: StoreId) -> bool {
         self.view.is_alive(store) && self.map.state(store) != NodeState::Left
     }

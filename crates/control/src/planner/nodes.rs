@@ -1,4 +1,5 @@
-//! States of nodes: down and up by what is heard, left when nothing has to come from them any more.
+//! Plans the state changes of nodes: down or up according to their heartbeats, and left once a leaving node
+//! has handed off everything.
 
 use super::super::decommission;
 use super::super::map::NodeState;

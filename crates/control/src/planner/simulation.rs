@@ -1,6 +1,8 @@
-//! Planner, detector and map together, over random lives of a cluster: deaths, restarts, wiped disks, new nodes, nodes that leave, heartbeats that
-//! get lost. The members of shards are modelled by what the control plane may rely on: a manager leads when majorities of both lists hear it,
-//! and one that restarted asks for a higher epoch. `SEED=n` replays one life, `SEEDS=n` runs as many.
+//! Runs the planner, the detector and the map together through random histories of a cluster: crashes,
+//! restarts, wiped disks, joining and leaving nodes, and lost heartbeats. Shard replicas are modelled by the
+//! behaviour that the control plane may rely on: a manager leads when majorities of both member lists hear
+//! it, and one that has restarted requests a higher epoch. `SEED=n` replays one history, `SEEDS=n` runs `n`
+//! of them.
 
 use super::super::change::{Change, Proposal, RequestId, State};
 use super::super::decommission::Remaining;
@@ -26,15 +28,15 @@ struct Node {
     boot: u64,
     heartbeats: u64,
     sync_micros: u64,
-    /// Its clock is wrong.
+    /// Whether the node's clock is wrong.
     off: bool,
-    /// What it would have to hand off of available namespaces.
+    /// The slots of available namespaces that the node would have to hand off.
     slots: u64,
     reports: Reports,
-    /// Managers' epochs that a restart made unusable, and those in which it leads.
+    /// The epochs as manager that a restart made unusable, and the epochs in which the node leads.
     stale: BTreeMap<ShardId, Epoch>,
     leads: BTreeMap<ShardId, Epoch>,
-    /// Since when a nomination is being worked on.
+    /// The nominations in progress, and when each started.
     works: BTreeMap<ShardId, (Epoch, u64)>,
 }
 
@@ -47,7 +49,7 @@ struct World {
     nodes: BTreeMap<StoreId, Node>,
     entries: u64,
     next_store: u64,
-    /// When a member of the shard was last out of the leader's reach; as the world knows it.
+    /// The true time at which a member of each shard was last out of the leader's reach.
     unheard: BTreeMap<ShardId, u64>,
     changed: u64,
 }
@@ -132,7 +134,7 @@ impl World {
         members.is_majority(members.as_slice().iter().copied().filter(|store| self.is_alive(*store)))
     }
 
-    /// Members at work: they do what the map of this moment says, a little later.
+    /// Simulates the replicas, which act on the current map after a short delay.
     fn work(&mut self) {
         let map = self.state.map.clone();
         for (shard, row) in &map.shards {
@@ -164,8 +166,8 @@ impl World {
                 } else if majorities && self.now - since >= delay {
                     node.leads.insert(*shard, epoch);
                     node.reports.add(&Report::Led { shard: *shard, epoch }, self.now);
-                    // Like a node that sees in the map that it is to lead nothing, and that another
-                    // node could.
+                    // Behave like a node that sees in the map that it should lead nothing, and that another
+                    // node could lead.
                     let retires = matches!(map.state(*store), NodeState::Draining | NodeState::Leaving);
                     let reluctance = |of: &StoreId| map.state(*of).reluctance();
                     let transfer_target = |other: &StoreId| reluctance(other) < reluctance(store);
@@ -179,7 +181,7 @@ impl World {
                     }
                 }
             }
-            // Members that know of traffic notice a silent leader.
+            // Members of a shard with traffic notice a silent leader.
             if !self.is_alive(last.manager) && self.random.bool() {
                 let at = OpId::new(last.epoch, self.random.u64(0..3));
                 let report = Report::LeaderMissing { shard: *shard, epoch: last.epoch, at };
@@ -199,7 +201,7 @@ impl World {
             node.reports.prune(&self.state.map, self.now);
             node.heartbeats += 1;
             let map = &self.state.map;
-            // What it kept of available namespaces is handed off bit by bit.
+            // The data of available namespaces is handed off gradually.
             let remaining = map.is_leaving(*store).then(|| {
                 node.slots = node.slots.saturating_sub(1);
                 Remaining { among: map.eligible().map(|(store, _)| store).collect(), slots: node.slots }
@@ -219,7 +221,8 @@ impl World {
         }
     }
 
-    /// Whose clocks are known to be wrong: more than half of all nodes agree.
+    /// Returns the nodes whose clocks are known to be wrong, which requires that a majority of all nodes
+    /// agrees.
     fn off(&self) -> BTreeSet<StoreId> {
         let nodes = self.nodes.iter().filter(|(store, _)| self.state.map.state(**store) != NodeState::Left);
         let (off, good): (Vec<_>, Vec<_>) = nodes.partition(|(_, node)| node.off);
@@ -241,8 +244,8 @@ impl World {
         }
     }
 
-    /// A leader that leads, whom a majority has heard all the time, and that does not ask, is left alone: only its members may change, its node
-    /// drain, or the leaders be spread.
+    /// Checks that a working leader is not replaced if a majority has heard it throughout and it has not
+    /// asked for that. The exceptions are membership changes, drains and rebalancing.
     fn judge(&self, change: &Change) {
         let Change::Nominate { shard, manager, members, .. } = change else { return };
         let row = &self.state.map.shards[shard];
@@ -254,13 +257,13 @@ impl World {
         let Some((epoch, before)) = row.manager() else { return };
         let Some(node) = self.nodes.get(&before) else { return };
         let heard = self.unheard.get(shard).is_none_or(|at| self.now - at > 2 * SECOND);
-        // As far as any node knows: a manager that took too long may begin to lead while it is
+        // Use only what the nodes can know: a manager that took too long may become leader while it is being
         // replaced.
         let view = self.detector.view(self.now);
         let told = view.led.get(shard).is_some_and(|by| by.get(&before) == Some(&epoch));
         let leads = node.leads.get(shard) == Some(&epoch) && (told || row.is_led());
         let stays = self.state.map.state(before) == NodeState::Up;
-        // It drained a moment ago, and has begun to transfer its leadership.
+        // The node was draining a moment ago, and has begun to transfer its leadership.
         let asks =
             view.wants.get(shard).is_some_and(|by| by.get(&before).is_some_and(|(above, _)| *above == epoch));
         if node.alive && leads && heard && stays && !asks {
@@ -338,7 +341,7 @@ impl World {
                 let off = self.random.bool();
                 self.nodes.get_mut(&store).into_iter().for_each(|node| node.off = off);
             }
-            // The raft leader changes: its damping starts anew.
+            // The Raft leader changes, which resets the planner's backoff.
             _ => self.planner = Planner::new(self.planner.config.clone()),
         }
     }
@@ -375,9 +378,9 @@ impl World {
                 if self.random.bool() {
                     self.end_drains();
                 }
-                // One disk may stay slow: then its node leads nothing, where another one can.
+                // One disk may stay slow. Its node then leads nothing that another node can lead.
                 let slow = self.random.choice(self.nodes.keys().copied()).filter(|_| self.random.bool());
-                // And so may one clock.
+                // One clock may stay wrong, too.
                 let off = self.random.choice(self.nodes.keys().copied()).filter(|_| self.random.bool());
                 for (store, node) in &mut self.nodes {
                     node.off = Some(*store) == off;
@@ -395,7 +398,7 @@ impl World {
         self.converged();
     }
 
-    /// What must be true some time after all trouble.
+    /// Checks the invariants that must hold some time after the last fault.
     fn converged(&self) {
         let map = &self.state.map;
         let wanted = map.wanted(0);
@@ -437,7 +440,7 @@ impl World {
                 .collect();
             counts.iter().max().copied().unwrap_or(0) - counts.iter().min().copied().unwrap_or(0)
         };
-        // A node with a slow disk leads nothing, and gets no shard to lead.
+        // A node with a slow disk leads nothing, so balance is expected only if all nodes are healthy.
         if self.off().is_empty() && self.nodes.values().all(|node| node.sync_micros == QUICK_SYNC) {
             assert!(spread(map.managed()) <= 2, "leaders are spread: {:?}", map.managed());
             assert!(spread(map.kept()) <= 2, "shards are spread: {:?}", map.kept());

@@ -72,7 +72,7 @@ fn manager(case: &Case) -> StoreId {
     case.map.shards[&SHARD].manager().unwrap().1
 }
 
-/// Only the total on each node was balanced, so new nodes received whole namespaces.
+/// Regression test: only the total on each node was balanced, so new nodes received whole namespaces.
 #[test]
 fn each_namespace_is_spread_over_all_nodes_as_the_cluster_grows() {
     let mut case = Case::with_shards(&stores(3), 16);
@@ -99,7 +99,7 @@ fn large_shards_of_different_namespaces_do_not_share_nodes_needlessly() {
     assert_eq!(replicas(&case, &[0, 1]), [1; 6]);
 }
 
-/// Leaders moved at one a second, which took 18 minutes for 200 namespaces.
+/// Regression test: only one leader moved per second, which took 18 minutes for 200 namespaces.
 #[test]
 fn a_node_that_returns_gets_its_share_of_many_leaders_in_a_few_steps() {
     let mut case = Case::with_shards(&[A, B, C], 16);
@@ -173,7 +173,8 @@ fn leaders_move_to_the_node_that_all_others_reach() {
     assert_eq!(case.map.managed()[&B], 6);
 }
 
-/// Each nomination restarted the transfer, so one that took over eight seconds never finished.
+/// Regression test: each nomination restarted the transfer, so one that took over eight seconds never
+/// finished.
 #[test]
 fn a_manager_is_not_replaced_while_the_member_that_it_needs_receives_a_transfer() {
     let mut case = Case::with_shards(&[A, B, C], 1);
@@ -190,7 +191,8 @@ fn a_manager_is_not_replaced_while_the_member_that_it_needs_receives_a_transfer(
     assert!(run(&mut case, 60) > 0, "a transfer that never ends does not block the shard for ever");
 }
 
-/// The other nodes were idle while they waited, so there was nothing to compare the hung disk with.
+/// Regression test: the other nodes were idle while they waited, so there was nothing to compare the hung
+/// disk with.
 #[test]
 fn a_leader_whose_sync_hangs_is_replaced_although_the_others_are_idle() {
     let mut case = Case::with_shards(&[A, B, C], 1);
@@ -219,7 +221,8 @@ fn a_node_may_stop_only_while_the_others_are_a_current_majority() {
     case.map.voters = [A, C, new].into();
     assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 4);
     assert!(!may_stop(&case, A));
-    // A node that missed some heartbeats took its shards for lost, and became ready without them.
+    // Regression test: a node that missed some heartbeats considered its shards lost, and became ready
+    // without them.
     case.kill(C);
     assert!(!safety::has_caught_up(&case.map, &case.view, new));
     case.hear_all();

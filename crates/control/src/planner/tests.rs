@@ -1,4 +1,4 @@
-//! One sentence of the rules each.
+//! Tests of the planner, one for each of its rules.
 
 use super::super::change::Change;
 use super::super::decommission::Remaining;
@@ -21,7 +21,7 @@ fn epoch(number: u32) -> Epoch {
     Epoch::new(number).unwrap()
 }
 
-/// A cluster with one shard, a planner, and what it hears.
+/// A cluster with one shard, a planner, and its view of the heartbeats.
 pub(super) struct Case {
     pub(super) map: Map,
     planner: Planner,
@@ -54,7 +54,7 @@ impl Case {
         case
     }
 
-    /// Everybody hears everybody.
+    /// Makes every node receive the heartbeats of all others.
     pub(super) fn hear_all(&mut self) {
         let all: Vec<StoreId> = self.map.nodes.keys().copied().collect();
         self.view.dead.clear();
@@ -75,16 +75,15 @@ impl Case {
         self.planner.plan(&self.map, &self.view)
     }
 
-    /// A leader that is to transfer its leadership has nothing in flight any more, and reports
-    /// that.
+    /// Makes a draining leader report that it has nothing in flight any more.
     fn settled(&mut self, leader: StoreId) {
         let epoch = self.map.shards[&SHARD].register.epoch();
         let wants = (epoch, Ask::StepDown(StepDown::Drain));
         self.view.wants = BTreeMap::from([(SHARD, BTreeMap::from([(leader, wants)]))]);
     }
 
-    /// A leader with nothing in flight asks for a transfer target, and gets one of the others,
-    /// which leads the same members. Answers which one.
+    /// Makes an idle leader request a transfer, and checks that another node is nominated for the same
+    /// members. Returns that node.
     fn transfers_leadership(&mut self, leader: StoreId) -> StoreId {
         self.settled(leader);
         let (next, members) = self.nominated().unwrap();
@@ -94,7 +93,7 @@ impl Case {
         next
     }
 
-    /// The nominated manager leads.
+    /// Records that the nominated manager leads.
     fn epochs(&mut self) {
         let epoch = self.map.shards[&SHARD].register.epoch();
         self.map.apply(&Change::Led { shard: SHARD, epoch }).unwrap();
@@ -131,14 +130,14 @@ impl Case {
         found
     }
 
-    /// Changes of leaders so far: transfers, after a timeout, for a slow disk.
+    /// Returns the number of leader changes so far: transfers, timeouts and slow disks.
     fn leader_changes(&self) -> [u64; 3] {
         LeaderChange::ALL
             .map(|why| self.map.leader_changes.get(&(SHARD.namespace, why)).copied().unwrap_or(0))
     }
 }
 
-/// Three nodes, and the one of them that leads, then the others.
+/// Returns a cluster of three nodes, the leader, and the two other nodes.
 fn led() -> (Case, StoreId, [StoreId; 2]) {
     let mut case = Case::new(&[A, B, C]);
     let leader = case.lead();
@@ -233,8 +232,8 @@ fn first_leaders_wait_a_moment_for_members_that_come_up() {
     assert!(case.nominated().is_some_and(|(manager, _)| manager != C), "it had its time");
 }
 
-/// Half a minute after it had transferred its last shard, a node with a failed disk was nominated
-/// again, because it led fewest shards.
+/// Regression test: half a minute after it had transferred its last shard, a node with a failed disk was
+/// nominated again, because it led the fewest shards.
 #[test]
 fn a_node_whose_store_takes_no_writes_is_nominated_only_if_there_is_no_other() {
     let (mut case, leader, [one, other]) = led();
@@ -444,7 +443,7 @@ fn a_node_that_drains_leads_nothing_once_it_asks_and_keeps_its_copies() {
     let next = case.transfers_leadership(leader);
     case.wait(60 * SECOND);
     assert_eq!(case.plan(), [], "it is a member still");
-    // The leader dies: the other one follows, though the node that drains has no more to lead.
+    // When the leader dies, the other node takes over, even though the draining node leads nothing.
     case.kill(next);
     case.wait(2 * SECOND);
     let other = others.into_iter().find(|store| *store != next).unwrap();

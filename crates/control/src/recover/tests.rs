@@ -15,7 +15,7 @@ async fn cluster(network: &TestNetwork, nodes: usize) -> Vec<Machine> {
     machines
 }
 
-/// Stops the nodes from `first_lost` on, and recovers at the first node.
+/// Stops the nodes from index `first_lost` on, and runs the recovery on the first node.
 async fn lose_and_recover(machines: &mut [Machine], first_lost: usize) -> Recovery {
     stop_all(&mut machines[first_lost..]).await;
     let lost: Vec<String> = machines[first_lost..].iter().map(|machine| machine.name.to_owned()).collect();
