@@ -1,10 +1,10 @@
-//! Addresses of nodes as users give them to subcommands: with a scheme, or without.
+//! Parses the node addresses that users pass to subcommands, with or without a scheme.
 
-/// Schemes of addresses, and whether they mean TLS.
+/// The known schemes, and whether each implies TLS.
 const SCHEMES: &[(&str, bool)] =
     &[("http://", false), ("https://", true), ("redis://", false), ("rediss://", true)];
 
-/// An address without its scheme, and whether that means TLS; `None`: there is no scheme.
+/// Returns whether the scheme implies TLS (`None` if there is no scheme), and the address without the scheme.
 pub(crate) fn split(address: &str) -> (Option<bool>, &str) {
     let found = SCHEMES.iter().find_map(|(scheme, tls)| Some((*tls, address.strip_prefix(scheme)?)));
     match found {

@@ -1,4 +1,4 @@
-//! Asking a running node over HTTP, on behalf of the subcommands.
+//! The HTTP client with which subcommands talk to a running node.
 
 use crate::address::split;
 use crate::reach::{Trust, authorization, is_secured};
@@ -9,37 +9,38 @@ use ureq::http::Response;
 use ureq::tls::TlsConfig;
 use ureq::{Agent, Body, RequestBuilder};
 
-/// A node that does not answer a connection within this is not there.
+/// The connect timeout.
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
 
-/// A connection that brings nothing for so long is given up. A node flushes before it sends a backup, so the first byte may take a while.
+/// The response timeout. A node flushes before it sends a backup, so the first byte may take a while.
 const SILENT_MAX: Duration = Duration::from_secs(300);
 
-/// What a node can answer at once, or after an election, comes within this, or it hangs.
+/// The response timeout for requests that a node serves immediately or after an election.
 const SOON: Duration = Duration::from_secs(5);
 
-/// Bytes of a refusal that are shown.
+/// The maximum number of bytes shown of an error response.
 const REFUSAL_BYTES_MAX: u64 = 4 << 10;
 
-/// Bytes of an answer in JSON at most.
+/// The maximum size of a JSON response.
 const JSON_BYTES_MAX: u64 = 64 << 20;
 
-/// A node, by its HTTP address.
+/// A client for the node at an HTTP address.
 pub(crate) struct Asked<'s> {
     pub(crate) address: &'s str,
     authorization: Option<String>,
-    /// Whom to trust; `None`: without TLS.
+    /// The TLS configuration; `None` for plain HTTP.
     tls: Option<TlsConfig>,
     agent: Agent,
 }
 
-/// What is asked of a path.
+/// The method and body of a request.
 pub(crate) enum Ask<'v> {
     Get,
     Post,
-    /// With a body of text.
+    /// A `POST` with a text body.
     PostText(String),
-    /// With a body, and a condition: `If-Match` or `If-None-Match`, on `*`.
+    /// A `PUT` with a JSON body and the name of a precondition header, `If-Match` or `If-None-Match`, which
+    /// is set to `*`.
     Put(&'v Value, &'static str),
     Delete,
 }
@@ -57,7 +58,7 @@ fn agent(silent_max: Duration, tls: Option<&TlsConfig>) -> Agent {
 }
 
 impl Asked<'_> {
-    /// The node that the settings name. `what` needs it.
+    /// Creates a client for the node in the settings. `what` names the operation in the error if HTTP is off.
     pub(crate) fn of<'s>(settings: &'s Settings, what: &str) -> Result<Asked<'s>, String> {
         let address = settings.http.as_deref();
         let address =
@@ -67,18 +68,19 @@ impl Asked<'_> {
         Ok(Asked { address: split(address).1, authorization: authorization(settings), tls, agent })
     }
 
-    /// Another node of the same cluster.
+    /// Returns a client for another node of the same cluster.
     pub(crate) fn other<'s>(&self, address: &'s str) -> Asked<'s> {
         let (authorization, tls) = (self.authorization.clone(), self.tls.clone());
         Asked { address, authorization, tls, agent: self.agent.clone() }
     }
 
-    /// The same for questions whose answer takes a node no time: people wait for it.
+    /// Shortens the response timeout, for quick requests that a user is waiting for.
     pub(crate) fn soon(self) -> Self {
         Asked { agent: agent(SOON, self.tls.as_ref()), ..self }
     }
 
-    /// The body of a 200, 201 or 202; anything else is a refusal in one line.
+    /// Sends a request and returns the body of a 200, 201 or 202 response. Any other status becomes a
+    /// one-line error.
     pub(crate) fn ask(&self, path: &str, ask: &Ask<'_>) -> Result<Body, String> {
         let response =
             self.send(path, ask).map_err(|error| format!("cannot ask {}: {error}", self.address))?;
@@ -97,7 +99,7 @@ impl Asked<'_> {
         Err(format!("{} refused: {status}: {error}{remedy}", self.address))
     }
 
-    /// As [`ask`](Asked::ask), of an answer in JSON.
+    /// Like [`ask`](Asked::ask), but parses the response as JSON.
     pub(crate) fn json(&self, path: &str, ask: &Ask<'_>) -> Result<Value, String> {
         let text = self.ask(path, ask)?.with_config().limit(JSON_BYTES_MAX).read_to_vec();
         let text = text.map_err(|error| format!("the answer of {} broke off: {error}", self.address))?;
@@ -128,14 +130,14 @@ impl Asked<'_> {
     }
 }
 
-/// A part of a path, percent-encoded.
+/// Percent-encodes a path segment.
 pub(crate) fn part(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
     let each = |byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
     text.bytes().map(each).collect()
 }
 
-/// Rows as a table for people: columns as wide as what is in them.
+/// Formats rows as a table whose columns are as wide as their contents.
 pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());

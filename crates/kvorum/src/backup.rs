@@ -16,12 +16,12 @@ pub(crate) fn partial_flag() -> clap::Arg {
     )
 }
 
-/// Takes a backup of the node that `settings` name, or of its cluster, into `target`.
+/// Backs up the node in `settings`, or its whole cluster, into `target`.
 pub(crate) fn backup(settings: &Settings, target: &Path, partial: bool) -> Result<(), String> {
     require_directory(target)?;
     let asked = Asked::of(settings, "a backup")?;
     let address = asked.address;
-    // What can be known before is said before a node works for nothing.
+    // Check the target first, so that the node does not prepare a backup in vain.
     let held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
     let known = held.text();
     if partial && !known.is_empty() {
@@ -78,13 +78,13 @@ fn require_directory(path: &Path) -> Result<(), String> {
     ))
 }
 
-/// Whether a node belongs to a cluster with others.
+/// Returns whether the node belongs to a cluster of several nodes.
 fn is_one_of_several(asked: &Asked<'_>) -> bool {
     let status = asked.json("/v1/cluster", &Ask::Get);
     status.is_ok_and(|status| status["nodes"].as_array().is_some_and(|nodes| nodes.len() > 1))
 }
 
-/// Makes a store in the settings' data folder of the backup in `source`.
+/// Restores the backup in `source` into the configured data directory.
 pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> {
     require_directory(source)?;
     let data = &settings.data;
@@ -104,7 +104,7 @@ pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> 
     Ok(())
 }
 
-/// A backup in a few words.
+/// Returns a one-line summary of a backup.
 pub(crate) fn about(page: &Page) -> String {
     let (files, size, id) = (page.files.len(), show_size(page.bytes()), &page.store_id);
     match &page.parts {
@@ -118,7 +118,7 @@ pub(crate) fn about(page: &Page) -> String {
     }
 }
 
-/// A size to be read by people; exact where that is short.
+/// Formats a size in human-readable units; exactly if it is below 1 KiB.
 pub(crate) fn show_size(bytes: u64) -> String {
     match bytes {
         0..1024 => show_bytes(bytes),

@@ -1,11 +1,11 @@
-//! What the settings say of TLS with clients, made into what a server takes.
+//! Converts the settings for client TLS into the server's configuration.
 
 use crate::settings::Settings;
 use kvorum_node::certificates::Certificates;
 use kvorum_server::{ClientTls, TlsSettings};
 use std::sync::Arc;
 
-/// The certificates for clients; `None`: connections are plain.
+/// Loads the certificates for client connections; `None` if TLS is off.
 pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates<ClientTls>>>, String> {
     let (certificate_file, key_file) = match (&settings.tls_certificate, &settings.tls_key) {
         (Some(certificate), Some(key)) => (certificate.clone(), key.clone()),
@@ -30,7 +30,8 @@ pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates
     Certificates::load(&files).map(Some)
 }
 
-/// Nothing may suggest that connections are encrypted when they are not.
+/// Refuses TLS options without a certificate, which would suggest that connections are encrypted when they
+/// are not.
 fn without(settings: &Settings) -> Result<(), String> {
     let given = [
         ("--tls", settings.tls_required.is_some()),

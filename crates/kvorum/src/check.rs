@@ -1,4 +1,4 @@
-//! `kvorum check`: checks a store that is not in use, or at a backup; and saving what is whole.
+//! `kvorum check`: verifies a backup or a store that is not in use, and salvages intact data.
 
 use crate::backup::{about, show_size};
 use crate::cli::Saving;
@@ -11,7 +11,8 @@ use kvorum_node::NodeParts;
 use kvorum_node::backup;
 use std::path::Path;
 
-/// Reads everything in `dir` and tells what is damaged; that there is damage is an error. With `saving`, what is whole is brought elsewhere.
+/// Reads everything in `dir` and reports damage, which is returned as an error. With `saving`, the intact
+/// data is copied into a new store.
 pub(crate) fn check(settings: &Settings, dir: &Path, saving: Option<&Saving>) -> Result<(), String> {
     if backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())? {
         return match saving {

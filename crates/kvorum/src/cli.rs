@@ -1,4 +1,4 @@
-//! The command line. Its flags are made from the table of settings.
+//! The command line. Its flags are generated from the table of settings.
 
 use crate::bench;
 use crate::maintenance::Maintenance;
@@ -14,45 +14,45 @@ use std::path::PathBuf;
 /// The settings by which subcommands reach a node over HTTP.
 const OVER_HTTP: [&str; 6] = ["http", "user", "requirepass", "tls_authority", "tls_certificate", "tls_key"];
 
-/// What the program was asked to do.
+/// The subcommand to execute.
 pub(crate) enum Command {
-    /// Serve a node.
+    /// Run a node.
     Serve(Sources),
-    /// Show the settings in force.
+    /// Show the effective settings.
     PrintConfig(Sources),
     /// Take a backup of a running node.
     Backup { sources: Sources, target: PathBuf, partial: bool },
-    /// Make a store of a backup.
+    /// Create a store from a backup.
     Restore { sources: Sources, source: PathBuf },
     /// Look for damage in a closed store or a backup.
     Check { sources: Sources, dir: PathBuf, saving: Option<Saving> },
-    /// Work on the namespaces of a running node.
+    /// Manage the namespaces of a running node.
     Namespace { sources: Sources, action: Action },
-    /// Tell how a cluster stands.
+    /// Show the status of a cluster.
     ClusterStatus { sources: Sources, shards: bool },
-    /// Let a node of a cluster rest, or go.
+    /// Drain or remove a node.
     OnNode { sources: Sources, command: OnNode },
     /// Check whether a node may stop, or recover a cluster.
     Maintenance { sources: Sources, command: Maintenance },
     /// Compare the replicas of a cluster.
     ClusterVerify(Sources),
-    /// A cluster in one process.
+    /// Run a cluster in one process.
     Playground { nodes: usize },
     /// Send commands to a server of the Redis protocol.
     Prompt { sources: Sources, matches: Box<ArgMatches> },
-    /// Print what a shell needs to complete the command line.
+    /// Print a shell completion script.
     Completions(Shell),
-    /// Write the manual pages into a folder.
+    /// Write the manual pages into a directory.
     Manual(PathBuf),
-    /// Load a running node.
+    /// Benchmark a running node.
     Bench { sources: Sources, matches: Box<ArgMatches> },
 }
 
-/// What a check is to save, and where to.
+/// How a check recovers data, and the target directory.
 pub(crate) enum Saving {
-    /// What is whole of a store.
+    /// Copy the intact data of a store.
     Salvage(PathBuf),
-    /// The store that a log was kept whole of.
+    /// Rebuild a store from a fully retained write-ahead log.
     Rebuild(PathBuf),
 }
 
@@ -63,7 +63,7 @@ impl Saving {
     }
 }
 
-/// Reads the command line and the environment; ends the program with a message if they make no sense.
+/// Parses the command line and the environment. Exits with a message if they are invalid.
 pub(crate) fn parse() -> Command {
     let matches = program().get_matches();
     match matches.subcommand() {
@@ -181,7 +181,7 @@ pub(crate) fn program() -> clap::Command {
         .subcommands(for_installation())
 }
 
-/// What packages of the program are made with.
+/// The subcommands used to package the program.
 fn for_installation() -> [clap::Command; 2] {
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     let completions = clap::Command::new("completions")
@@ -196,7 +196,7 @@ fn for_installation() -> [clap::Command; 2] {
     [completions, man]
 }
 
-/// What concerns namespaces and clusters.
+/// The subcommands for namespaces and clusters.
 fn of_clusters() -> [clap::Command; 3] {
     let namespace = clap::Command::new("namespace")
         .about("List, make, change and drop namespaces of a running node, over HTTP")
@@ -234,7 +234,8 @@ fn folder(matches: &ArgMatches, id: &str) -> PathBuf {
     matches.get_one::<PathBuf>(id).cloned().unwrap_or_default()
 }
 
-/// The flags of some settings, by name; the settings file and the environment count for all.
+/// Returns the flags of the named settings. The settings file and the environment still apply to all
+/// settings.
 fn flags_of(names: &[&str]) -> Vec<Arg> {
     let wanted = |flag: &Arg| flag.get_id() == "config" || names.iter().any(|name| flag.get_id() == name);
     flags().into_iter().filter(wanted).collect()
@@ -251,7 +252,7 @@ fn flags() -> Vec<Arg> {
             format!("{} [default: {default}] [env: {}]", setting.help.replace('\n', " "), setting.variable());
         let flag = Arg::new(setting.name).long(clap::builder::Str::from(setting.flag()));
         let flag = flag.value_name(setting.value).help(help);
-        // The word alone says yes.
+        // A flag without a value means yes.
         if setting.value == "yes|no" { flag.num_args(0..=1).default_missing_value("yes") } else { flag }
     });
     std::iter::once(file).chain(settings).collect()

@@ -1,4 +1,4 @@
-//! What the settings say of a cluster, made into what a node takes: names and addresses that leave nothing open.
+//! Converts the cluster settings into a node's configuration, with all names and addresses resolved.
 
 use crate::allocator;
 use crate::settings::Settings;
@@ -7,13 +7,14 @@ use kvorum_server::Bound;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// Where a node that joins listens for the others, unless it is told.
+/// The default peer address of a joining node.
 const PEER_ADDRESS: &str = "127.0.0.1:7379";
 
-/// Shortest secret of a cluster, in bytes.
+/// The minimum length of the cluster secret, in bytes.
 const SECRET_BYTES_MIN: usize = 16;
 
-/// The node's part in a cluster, its peer port bound; `None`: it is alone. `bound`: the doors for clients.
+/// Binds the peer port and returns the node's cluster settings; `None` for a standalone node. `bound` holds
+/// the client listeners.
 pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<ClusterSettings>, String> {
     if settings.peer.is_none() && settings.peers.is_empty() && settings.join.is_none() {
         return Ok(None);
@@ -59,7 +60,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     Ok(Some(cluster))
 }
 
-/// This node's entry in `peers`: by its name, or by its address.
+/// Finds this node's entry in `peers`, by its name or by its address.
 fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     let peers = &settings.peers;
     if peers.is_empty() {
@@ -76,7 +77,7 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     }
 }
 
-/// `host:port` by which others reach a listener.
+/// Returns the `host:port` at which others reach a listener.
 fn reached(settings: &Settings, host: Option<&str>, bound: SocketAddr, flag: &str) -> Result<String, String> {
     let wildcard = bound.ip().is_unspecified();
     match host {

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     allocator::return_at_once();
     let command = cli::parse();
     if !matches!(command, cli::Command::Serve(_) | cli::Command::Playground { .. }) {
-        // `kvorum … | head -1` ends quietly. It can't fail: the signal is none of those that can't be caught.
+        // Let `kvorum … | head -1` exit quietly. Registering cannot fail, because `SIGPIPE` can be caught.
         let _ = signal_hook::flag::register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
     }
     let outcome = match command {

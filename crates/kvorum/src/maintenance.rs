@@ -10,9 +10,9 @@ use std::time::Duration;
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 pub(crate) enum Maintenance {
-    /// Whether a node may stop; if not, it asks again for this long.
+    /// Checks whether a node may stop, retrying for up to `wait`.
     MayStop { name: String, wait: Duration },
-    /// Continues without nodes that are lost for good.
+    /// Continues without nodes that are permanently lost.
     Recover { lost: Vec<String>, dry_run: bool },
 }
 
@@ -34,7 +34,7 @@ impl Maintenance {
         [may_stop, recover]
     }
 
-    /// The subcommand `word`, if it is one of these.
+    /// Parses the subcommand `word`; `None` if it is not a maintenance command.
     pub(crate) fn of(word: &str, matches: &ArgMatches) -> Option<Maintenance> {
         match word {
             "may-stop" => Some(Maintenance::MayStop {

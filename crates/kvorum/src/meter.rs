@@ -1,13 +1,13 @@
-//! How far a long job is: a bar on a terminal, nothing otherwise.
+//! A progress bar for long jobs, shown only on a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kvorum_node::backup::Progress;
 
-/// A bar on standard error.
+/// A progress bar on standard error.
 pub(crate) struct Meter(ProgressBar);
 
 impl Meter {
-    /// A bar that is drawn once something was done.
+    /// Creates a bar, which is drawn at the first update.
     pub(crate) fn new(what: &'static str) -> Meter {
         // Draws on a terminal only; hidden otherwise.
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
@@ -18,18 +18,18 @@ impl Meter {
         Meter(bar.with_prefix(what))
     }
 
-    /// Shows where it is.
+    /// Updates the bar.
     pub(crate) fn show(&self, done: Progress) {
         self.show_bytes(done.bytes, done.of_bytes);
     }
 
-    /// Shows how many bytes of how many are done.
+    /// Updates the bar to `bytes` out of `of_bytes`.
     pub(crate) fn show_bytes(&self, bytes: u64, of_bytes: u64) {
         self.0.set_length(of_bytes);
         self.0.set_position(bytes);
     }
 
-    /// Takes the bar away: what comes next says how it ended.
+    /// Removes the bar. The output that follows reports the result.
     pub(crate) fn end(&self) {
         self.0.finish_and_clear();
     }

@@ -1,4 +1,4 @@
-//! `kvorum namespace`: list, make, change and drop namespaces of a running node.
+//! `kvorum namespace`: lists, creates, changes and drops the namespaces of a running node.
 
 use crate::ask::{Ask, Asked, part, table};
 use crate::output::{tell, tell_line};
@@ -6,7 +6,7 @@ use crate::settings::Settings;
 use clap::{Arg, ArgMatches};
 use serde_json::{Map, Value};
 
-/// What is to be done.
+/// A subcommand of `kvorum namespace`.
 pub(crate) enum Action {
     List,
     Create { name: String, settings: Vec<String> },
@@ -15,7 +15,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// The subcommands.
+    /// Returns the definitions of the subcommands.
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the namespace");
         let settings = |least| {
@@ -32,7 +32,7 @@ impl Action {
         ]
     }
 
-    /// The one that was asked for.
+    /// Parses the subcommand `word`.
     pub(crate) fn of(word: &str, matches: &ArgMatches) -> Action {
         let name = || matches.get_one::<String>("name").cloned().unwrap_or_default();
         let settings = || matches.get_many("setting").into_iter().flatten().cloned().collect();
@@ -45,7 +45,7 @@ impl Action {
     }
 }
 
-/// Does it.
+/// Executes a namespace subcommand.
 pub(crate) fn namespace(settings: &Settings, action: &Action) -> Result<(), String> {
     let asked = Asked::of(settings, "this")?;
     let path = |name: &str| format!("/v1/ns/{}", part(name));

@@ -1,4 +1,4 @@
-//! `kvorum cluster drain` and `remove`: what operators do with the nodes of a cluster, until it is done.
+//! `kvorum cluster drain` and `remove`: start the operation on a node and follow it until it completes.
 
 use crate::ask::{Ask, Asked, part};
 use crate::output::tell_line;
@@ -7,22 +7,23 @@ use clap::{Arg, ArgAction, ArgMatches};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How often it is looked how far it is.
+/// The interval at which progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-/// Looks without any progress after which the command gives up waiting: half a minute until others lead, ten minutes for the copy of a shard.
+/// The number of polls without progress after which the command stops waiting: half a minute for leadership
+/// transfers, ten minutes for the copy of a shard.
 const STILL_LEADS_MAX: usize = 100;
 const STILL_KEEPS_MAX: usize = 2000;
 
-/// What is to be done with a node.
+/// An operation on a node.
 pub(crate) enum What {
-    /// It is to lead nothing.
+    /// Move all leaders off the node.
     Drain,
-    /// It may lead again.
+    /// Allow the node to lead again.
     EndDrain,
-    /// It is to leave the cluster for good.
+    /// Decommission the node.
     Remove,
-    /// It is gone for good, and to be taken out of the cluster.
+    /// Remove a permanently lost node from the cluster.
     RemoveLost,
 }
 
@@ -30,12 +31,12 @@ pub(crate) enum What {
 pub(crate) struct OnNode {
     what: What,
     name: String,
-    /// Until it is done.
+    /// Whether to wait until the operation completes.
     waits: bool,
 }
 
 impl OnNode {
-    /// The subcommands.
+    /// Returns the definitions of the subcommands.
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the node");
         let flag = |name: &'static str, help: &'static str| {
@@ -61,7 +62,7 @@ impl OnNode {
         vec![drain.arg(name()).arg(end).arg(no_wait()), remove]
     }
 
-    /// The one that was asked for, if it is one of these.
+    /// Parses the subcommand `word`; `None` if it is neither `drain` nor `remove`.
     pub(crate) fn of(word: &str, matches: &ArgMatches) -> Option<OnNode> {
         let what = match word {
             "drain" if matches.get_flag("end") => What::EndDrain,
@@ -75,10 +76,10 @@ impl OnNode {
     }
 }
 
-/// Does it, and tells how far it is.
+/// Executes the command and prints its progress.
 pub(crate) fn on_node(settings: &Settings, command: &OnNode) -> Result<(), String> {
     let asked = match command.what {
-        // It waits for late heartbeats before it judges.
+        // Use the long timeout: the node waits for late heartbeats before it decides.
         What::Remove | What::RemoveLost => Asked::of(settings, "this")?,
         What::Drain | What::EndDrain => Asked::of(settings, "this")?.soon(),
     };
@@ -117,7 +118,7 @@ fn say_notes(removal: &Value) {
     }
 }
 
-/// Takes a node out of the cluster; `waits`: until it is gone.
+/// Decommissions a node. With `waits`, returns only once it has left.
 fn remove(asked: &Asked<'_>, name: &str, waits: bool) -> Result<(), String> {
     let removal = asked.json(&format!("/v1/cluster/nodes/{}", part(name)), &Ask::Delete)?;
     say_notes(&removal);
@@ -126,7 +127,7 @@ fn remove(asked: &Asked<'_>, name: &str, waits: bool) -> Result<(), String> {
         if !waits {
             return Ok(());
         }
-        // The node itself ends when it is done.
+        // Poll another node if possible, because the removed node exits when it is done.
         let status = asked.json("/v1/cluster", &Ask::Get)?;
         match another(&status, name) {
             Some(other) => follow(&asked.other(&other), name, STILL_KEEPS_MAX, left_to_transfer)?,
@@ -137,7 +138,7 @@ fn remove(asked: &Asked<'_>, name: &str, waits: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Prints what is still to do, whenever that changes, until it is nothing. Answers how the node stands then.
+/// Prints the remaining work whenever it changes, until none is left. Returns the node's final status.
 fn follow(
     asked: &Asked<'_>,
     name: &str,
@@ -167,7 +168,7 @@ fn follow(
     }
 }
 
-/// What a node that drains leads still.
+/// Describes how many shards a draining node still leads; `None` if it leads none.
 fn leads(node: &Value) -> Option<String> {
     match node["leads"].as_u64().unwrap_or(0) {
         0 => None,
@@ -176,7 +177,7 @@ fn leads(node: &Value) -> Option<String> {
     }
 }
 
-/// How a node stands that leads nothing.
+/// Describes a node that has been drained.
 fn rests(name: &str, node: &Value) -> String {
     if node["reachable"] == false {
         return format!("{name} is down, and leads nothing; it will not lead when it is back either");
@@ -184,7 +185,7 @@ fn rests(name: &str, node: &Value) -> String {
     format!("{name} leads nothing: it keeps its copies, and serves")
 }
 
-/// The HTTP address of another node that is heard, if it is the node itself that was asked.
+/// Returns the HTTP address of another reachable node, if `status` comes from the node `name` itself.
 fn another(status: &Value, name: &str) -> Option<String> {
     let nodes = status["nodes"].as_array()?;
     nodes.iter().find(|node| node["name"] == name && node["id"] == status["me"])?;
@@ -192,7 +193,7 @@ fn another(status: &Value, name: &str) -> Option<String> {
     nodes.iter().filter(|node| node["name"] != name && node["reachable"] == true).find_map(http)
 }
 
-/// What a node that is being removed still has to transfer; nothing once it has left.
+/// Describes what a leaving node still has to transfer; `None` once it has left.
 pub(crate) fn left_to_transfer(node: &Value) -> Option<String> {
     let leaving = node.get("leaving")?;
     let count = |number: u64, what: &str| format!("{number} {what}{}", if number == 1 { "" } else { "s" });

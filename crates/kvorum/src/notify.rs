@@ -1,4 +1,4 @@
-//! Tells the service manager that the node serves (`Type=notify` of systemd).
+//! Notifies the service manager that the node is serving (systemd's `Type=notify`).
 
 use std::ffi::OsStr;
 use std::io;
@@ -18,7 +18,7 @@ pub(crate) fn ready() {
 
 fn send(socket: &OsStr, text: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes() {
-        // A name that is in no folder.
+        // A socket in the abstract namespace.
         [b'@', name @ ..] => abstract_address(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };

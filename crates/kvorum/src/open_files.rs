@@ -37,7 +37,8 @@ fn tables_within(limit: u64) -> usize {
     usize::try_from(kept.saturating_sub(OTHER_FILES).max(kept / 8).max(1)).unwrap_or(usize::MAX)
 }
 
-/// Of a small limit the store gets the larger part all the same: without files it takes no writes.
+/// Returns the number of clients for a limit. Even of a small limit the store gets the larger part, because
+/// without files it cannot accept writes.
 fn fitting(limit: u64) -> usize {
     usize::try_from((limit - kept_back(limit)).max(1)).unwrap_or(usize::MAX)
 }
@@ -46,7 +47,7 @@ fn fitting(limit: u64) -> usize {
 mod tests {
     use super::*;
 
-    // 970 clients took all of the usual 1,024 files, and the store could write no more.
+    // Regression test: 970 clients used up the usual 1,024 files, and the store could no longer write.
     #[test]
     fn the_store_keeps_its_files() {
         assert_eq!(fitting(1 << 20), (1 << 20) - 640);

@@ -1,10 +1,10 @@
-//! What subcommands answer on standard output, which may be a file on a full disk.
+//! The standard output of subcommands, which may be a file on a full disk.
 
 use std::fmt::Arguments;
 use std::io::{Write as _, stderr, stdout};
 use std::process::exit;
 
-/// Writes a part of the answer. Ends the program if it can't be written: an answer without its end would mislead.
+/// Writes to standard output. Exits if that fails, because truncated output would be misleading.
 pub(crate) fn write(text: Arguments<'_>) {
     if let Err(error) = stdout().write_fmt(text).and_then(|()| stdout().flush()) {
         // Standard error may be on the same disk.
@@ -13,7 +13,7 @@ pub(crate) fn write(text: Arguments<'_>) {
     }
 }
 
-/// As [`write()`], for bytes of any kind.
+/// Like [`write()`], for arbitrary bytes.
 pub(crate) fn write_bytes(bytes: &[u8]) {
     if let Err(error) = stdout().write_all(bytes).and_then(|()| stdout().flush()) {
         let _ = writeln!(stderr(), "kvorum: can't write to standard output: {error}");

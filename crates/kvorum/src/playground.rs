@@ -1,4 +1,4 @@
-//! `kvorum playground`: a cluster in one process, on free ports, with data that goes with it.
+//! `kvorum playground`: a cluster in one process, on free ports, whose data is deleted on exit.
 
 use crate::serve::{stop_on_signals, stop_when_removed};
 use crate::{allocator, log, open_files};
@@ -9,16 +9,16 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Nodes of a playground at most.
+/// The maximum number of nodes in a playground.
 pub(crate) const NODES_MAX: usize = 9;
 
-/// Memory of each node.
+/// The memory budget of each node.
 const MEMORY_BYTES: u64 = 64 << 20;
 
 /// How long the nodes may take to form a cluster.
 const LED_WITHIN: Duration = Duration::from_secs(60);
 
-/// How often it is looked whether there is something to tell of the start.
+/// The interval at which startup progress is checked.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// A node of the playground.
@@ -31,7 +31,7 @@ struct Running {
     serving: JoinHandle<Result<(), String>>,
 }
 
-/// Runs a cluster of so many nodes until it is told to stop.
+/// Runs a cluster of `nodes` nodes until it is stopped.
 pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     log::start(LogLevel::Error, log::Format::Text);
     say(&format!("starting a cluster of {nodes} nodes …"));
@@ -50,7 +50,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     let mut bound = Vec::with_capacity(nodes);
     for _ in 0..nodes {
         let one = Server::bind(&server).map_err(|error| error.to_string())?;
-        // They share the log of the process.
+        // All nodes share the log of the process.
         one.live_settings().log_with(log::set_level);
         bound.push(one);
     }
@@ -92,7 +92,8 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     end(running)
 }
 
-/// Waits until each shard that is in use has a leader, and every node some of them. False: the playground is stopped before that.
+/// Waits until every shard in use has a leader and every node leads some. Returns `false` if the playground
+/// is stopped first.
 fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Result<bool, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot wait for the cluster: {error}"))?;
@@ -122,7 +123,7 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
         .map_err(|_| format!("the nodes did not form a cluster within {} s: try again", LED_WITHIN.as_secs()))
 }
 
-/// Says how far the nodes are, whenever that is something new.
+/// Prints the startup progress whenever it changes.
 async fn tell(running: &[Running]) {
     let mut before = String::new();
     loop {
@@ -144,7 +145,7 @@ fn progress(status: &ClusterStatus) -> String {
     }
 }
 
-/// A line for those who wait. There may be no reader.
+/// Prints a progress line, ignoring errors because there may be no reader.
 fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

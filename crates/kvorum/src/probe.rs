@@ -1,4 +1,4 @@
-//! Who holds the port that we wanted.
+//! Finds out what is listening on a port that is already in use.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -7,7 +7,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_BYTES_MAX: u64 = 64 * 1024;
 
-/// What answers at an address: ` (it answers PING as Redis 7.0.15)`, or nothing if it does not speak that protocol.
+/// Describes the server at an address, such as ` (it answers PING as Redis 7.0.15)`. The result is empty if
+/// it does not speak the Redis protocol.
 pub(crate) fn describe(address: SocketAddr) -> String {
     match ask(address) {
         Some(name) => format!(" (it answers PING as {name})"),
@@ -21,7 +22,7 @@ fn ask(address: SocketAddr) -> Option<String> {
     stream.set_write_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"PING\r\nINFO server\r\nQUIT\r\n").ok()?;
     let mut reply = Vec::new();
-    // A peer that never closes ends the read by its time limit; what came until then counts.
+    // If the peer never closes, the read times out, and the bytes received until then are used.
     let _ = stream.take(REPLY_BYTES_MAX).read_to_end(&mut reply);
     let reply = String::from_utf8_lossy(&reply);
     let protected = reply.starts_with("-NOAUTH") || reply.starts_with("-DENIED");
@@ -39,7 +40,7 @@ fn ask(address: SocketAddr) -> Option<String> {
     )
 }
 
-/// The next address after `address` on which one could listen instead.
+/// Returns an address with the next free port after that of `address`.
 pub(crate) fn free_neighbour(address: SocketAddr) -> SocketAddr {
     let candidates = (1..=20).filter_map(|step| address.port().checked_add(step));
     let mut candidates = candidates.map(|port| SocketAddr::new(address.ip(), port));

@@ -1,4 +1,4 @@
-//! How subcommands reach a node: its address, the user, and whom they trust with TLS.
+//! The connection settings of subcommands: the node's address, credentials and TLS.
 
 use crate::address::split;
 use crate::settings::Settings;
@@ -11,7 +11,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
-/// Whether a node is asked with TLS: as its address says, else if the settings name certificates.
+/// Returns whether to connect with TLS. The scheme of the address decides; without one, TLS is used if the
+/// settings name certificates.
 pub(crate) fn is_secured(address: &str, settings: &Settings) -> bool {
     let named = settings.tls_authority.is_some() || settings.tls_certificate.is_some();
     split(address).0.unwrap_or(named)
@@ -29,7 +30,7 @@ pub(crate) fn authorization(settings: &Settings) -> Option<String> {
     }
 }
 
-/// The words of `AUTH` for the settings' user and password.
+/// The arguments of `AUTH` for the settings' user and password.
 pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
     let secret = settings.requirepass.clone();
     match &settings.user {
@@ -42,7 +43,7 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
 pub(crate) struct Trust {
     /// The authorities that a node's certificate must come from.
     authorities: Vec<CertificateDer<'static>>,
-    /// For nodes that ask for a certificate.
+    /// The client certificate, for nodes that request one.
     shown: Option<Shown>,
 }
 
@@ -54,8 +55,8 @@ struct Shown {
 }
 
 impl Trust {
-    /// Reads the files that the settings name. Without an authority among them, those of the system
-    /// count.
+    /// Reads the files that the settings name. If they name no authority, the system's root certificates are
+    /// used.
     pub(crate) fn of(settings: &Settings) -> Result<Trust, String> {
         let authorities = match &settings.tls_authority {
             Some(file) => read_certificates(file)?,
@@ -76,7 +77,7 @@ impl Trust {
         Ok(Trust { authorities, shown })
     }
 
-    /// For requests of HTTP.
+    /// Returns the TLS configuration for the HTTP client.
     pub(crate) fn for_http(&self) -> Result<TlsConfig, String> {
         let authorities = self.authorities.iter().map(|der| Certificate::from_der(der).to_owned());
         let shown = self.shown.as_ref().map(|Shown { chain, key_pem, .. }| {
@@ -91,7 +92,7 @@ impl Trust {
             .build())
     }
 
-    /// For connections that a program makes itself.
+    /// Returns the `rustls` configuration for connections that the caller opens itself.
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore::empty();
         let (_, _) = roots.add_parsable_certificates(self.authorities.iter().cloned());

@@ -1,4 +1,4 @@
-//! `SIGHUP`: what can change while a node serves is read again.
+//! Handles `SIGHUP` by reloading everything that can change while a node is running.
 
 use crate::serve::{has_terminal, on_signal};
 use crate::settings::{Settings, Sources, TABLE};
@@ -10,13 +10,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Something to be read again. It says in the log what came of it, and keeps what there was if the new can't be used.
+/// A reload action. It logs its result, and keeps the previous state if the new one is unusable.
 pub(crate) type Reload = Box<dyn FnMut() + Send>;
 
-/// A terminal that is closed says so before it is gone.
+/// How long to wait for a closed terminal to disappear, because its `SIGHUP` arrives first.
 const GONE_WITHIN: Duration = Duration::from_secs(1);
 
-/// From now on the signal reads all of these again, in turn. It stops the server only if the terminal was closed that the program was started from.
+/// Runs all reload actions in turn at each `SIGHUP`. The signal stops the server only if the terminal from
+/// which the program was started has been closed.
 pub(crate) fn on_hangup(mut all: Vec<Reload>, running: ShutdownHandle) -> Result<(), String> {
     let had_terminal = has_terminal();
     on_signal("hangup", &[SIGHUP], move |_| {
@@ -33,7 +34,8 @@ fn is_terminal_gone() -> bool {
     !has_terminal()
 }
 
-/// Reads the settings again, and takes over what has changed since they were last read: what `CONFIG SET` has changed meanwhile stays.
+/// Returns an action that rereads the settings and applies those that changed since they were last read.
+/// Other settings keep any value from `CONFIG SET`.
 pub(crate) fn settings(
     sources: Sources,
     read: &Settings,
@@ -100,7 +102,8 @@ fn warn_about_password(node: &Node, new: &Settings) {
     }
 }
 
-/// Whether clients are shown the certificate in these files from now on: they may have other names, and are read together.
+/// Loads the certificate and key for clients together if the name of either file has changed. Returns whether
+/// they were replaced.
 fn take_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Settings) -> bool {
     let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else { return false };
     if (&read.tls_certificate, &read.tls_key) == (&new.tls_certificate, &new.tls_key) {
@@ -122,7 +125,7 @@ fn take_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Set
     }
 }
 
-/// Whether the setting of this name can change while a server serves: then it has.
+/// Applies the named setting if it can change while the server is running, and returns whether it can.
 fn take_over(server: &mut ServerSettings, name: &str, new: &Settings) -> bool {
     match name {
         "requirepass" => server.requirepass.clone_from(&new.requirepass),

@@ -1,4 +1,5 @@
-//! `CONFIG REWRITE`: settings that were changed while the server ran go into its configuration file. Comments and all other lines stay as they are.
+//! `CONFIG REWRITE`: writes settings that were changed at run time to the configuration file. Comments and
+//! all other lines are preserved.
 
 use kvorum_node::{Durability, durability_word};
 use kvorum_server::{ServerSettings, TlsSettings};
@@ -7,7 +8,8 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Writes them. The file is replaced in one step, so that no reader finds half of it.
+/// Writes the current settings to `file`. The file is replaced atomically, so that no reader sees a partial
+/// one.
 pub(crate) fn rewrite(
     file: &Path,
     server: &ServerSettings,
@@ -15,7 +17,7 @@ pub(crate) fn rewrite(
     tls: Option<&TlsSettings>,
 ) -> Result<(), String> {
     let explain = |error: std::io::Error| error.to_string();
-    // A link stays one.
+    // Resolve symbolic links, so that the rename does not replace the link.
     let file = fs::canonicalize(file).map_err(explain)?;
     let former = fs::read_to_string(&file).map_err(explain)?;
     let mut settings = live(server, durability).to_vec();
@@ -29,7 +31,7 @@ pub(crate) fn rewrite(
     }
     let aside = file.with_extension("rewritten");
     let write = || {
-        // It may have a password in it: no other user may read it, not even for a moment.
+        // The file may contain a password, so no other user may read it, not even briefly.
         let mut to = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
         to.write_all(new.as_bytes())?;
         to.set_permissions(fs::metadata(&file)?.permissions())?;
@@ -42,7 +44,7 @@ pub(crate) fn rewrite(
     })
 }
 
-/// The settings that `CONFIG SET` and the file both have, as the file writes them.
+/// Returns the settings that both `CONFIG SET` and the file support, as TOML values.
 fn live(server: &ServerSettings, durability: Durability) -> [(&'static str, toml::Value); 6] {
     let number = |number: usize| toml::Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let seconds = usize::try_from(server.timeout_seconds).unwrap_or(usize::MAX);
@@ -60,7 +62,7 @@ fn tls_files(tls: &TlsSettings) -> [(&'static str, &Path); 2] {
     [("tls_certificate", &tls.certificate_file), ("tls_key", &tls.key_file)]
 }
 
-/// The text of a file with these settings in it.
+/// Returns the text of a configuration file, updated with these settings.
 fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, String> {
     let told: toml::Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -74,13 +76,13 @@ fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, 
             (Some(_), None) => {
                 return Err(format!("{name} is not written as `{name} = ...` on a line of its own"));
             }
-            // What the file does not say is as at the start, unless it was changed.
+            // Do not add a setting that is absent from the file and has its default value.
             (None, _) if is_default(name, value) => {}
             (None, _) => lines.push(line),
         }
     }
     let new = lines.join("\n") + "\n";
-    // A text over several lines may hold what looks like a setting.
+    // Verify the result, because a multi-line string may contain a line that looks like a setting.
     let read: toml::Table = new.parse().map_err(|error: toml::de::Error| error.to_string())?;
     match settings.iter().all(|(name, value)| read.get(*name).is_none_or(|read| read == value)) {
         true => Ok(new),

@@ -1,4 +1,4 @@
-//! `kvorum serve`: bind, open, say so, serve, end.
+//! `kvorum serve`: binds the listeners, opens the node, reports the start, serves, and shuts down.
 
 use crate::address::split;
 use crate::settings::{Settings, Sources};
@@ -14,13 +14,14 @@ use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Exit status after a second Ctrl-C, as a shell shows a program that SIGINT ended.
+/// The exit status after a second Ctrl-C, as a shell reports for a program killed by `SIGINT`.
 const EXIT_INTERRUPTED: i32 = 130;
 
-/// How often it is looked whether the node is ready by now.
+/// The interval at which the node's readiness is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Serves a node until it is told to stop. Listeners are bound before anything is written, so that a taken port leaves no folder behind.
+/// Runs a node until it is stopped. Listeners are bound before anything is written, so that a port in use
+/// leaves no directory behind.
 pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String> {
     #[expect(
         clippy::disallowed_methods,
@@ -28,7 +29,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     )]
     let began = Instant::now();
     log::start(settings.log, settings.log_format);
-    // It ends nothing, also before there is anything to be read again.
+    // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
     let server = server_settings(settings)?;
@@ -152,12 +153,13 @@ fn explain_bind(error: &BindError) -> String {
     format!("cannot listen on {address}: in use{holder}. Start with: kvorum {flag} {free}")
 }
 
-/// Ctrl-C stops all of them, twice at once.
+/// Shuts down all servers on Ctrl-C. A second Ctrl-C exits immediately.
 pub(crate) fn stop_on_signals(running: Vec<ShutdownHandle>) -> Result<(), String> {
     on_signals(move || running.iter().for_each(ShutdownHandle::shutdown))
 }
 
-/// Ctrl-C does this, twice ends the program at once. So does the end of the terminal that the program was started from, however often it is told.
+/// Calls `act` on Ctrl-C or `SIGTERM`; a second such signal exits immediately. Closing the program's terminal
+/// also calls `act`, but never forces an exit, however often it is signalled.
 pub(crate) fn on_signals(act: impl Fn() + Send + 'static) -> Result<(), String> {
     stop_on(if has_terminal() { &[SIGINT, SIGTERM, SIGHUP] } else { &[SIGINT, SIGTERM] }, act)
 }
@@ -173,12 +175,13 @@ fn stop_on(signals: &[i32], act: impl Fn() + Send + 'static) -> Result<(), Strin
     })
 }
 
-/// Whether the program is at a terminal, and not started by `nohup`, a service manager or another program. It is not once the terminal was closed.
+/// Returns whether the program is attached to a terminal. It is not if `nohup`, a service manager or another
+/// program started it, or once the terminal has been closed.
 pub(crate) fn has_terminal() -> bool {
     std::io::stdin().is_terminal() || std::io::stdout().is_terminal() || std::io::stderr().is_terminal()
 }
 
-/// Does this at each of the signals, on a thread of its own.
+/// Calls `act` for each of the signals, on a dedicated thread.
 pub(crate) fn on_signal(
     thread: &str,
     signals: &[i32],
@@ -190,8 +193,9 @@ pub(crate) fn on_signal(
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
-/// A node that was removed from its cluster ends, as by Ctrl-C: the others accept nothing from it any more. It says so in its log. So does
-/// a node that must restart to replace its store.
+/// Shuts down the server, as Ctrl-C does, when the node has been removed from its cluster, because the others
+/// no longer accept anything from it. The node logs the reason. It also shuts down when the node must restart
+/// to replace its store.
 pub(crate) fn stop_when_removed(node: &Node, running: ShutdownHandle) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| format!("cannot watch the cluster: {error}"))?;
@@ -209,7 +213,8 @@ pub(crate) fn stop_when_removed(node: &Node, running: ShutdownHandle) -> Result<
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
-/// Says so when the node serves reads and writes for the first time: the nodes of a cluster wait for each other.
+/// Reports when the node first serves reads and writes, which may take a while because the nodes of a cluster
+/// wait for each other.
 fn say_when_ready(
     lines: StartLines,
     node: &Node,

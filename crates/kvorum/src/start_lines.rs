@@ -1,4 +1,4 @@
-//! What a node says when it has started: lines on standard output, or the event `ready` of a log in JSON.
+//! The startup message of a node: lines on standard output, or the event `ready` in a JSON log.
 
 use crate::log;
 use crate::settings::{Settings, show_bytes};
@@ -9,9 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 use tracing::Level;
 
-/// Addresses, folder and what else a start has decided.
+/// The addresses, data directory and other facts determined at startup.
 pub(crate) struct StartLines {
-    /// Each with what could be done next, for people.
+    /// Each fact with a hint for the user on what to try next.
     facts: Vec<(String, String)>,
     durability: Durability,
     is_json: bool,
@@ -44,7 +44,7 @@ impl StartLines {
         StartLines { facts, durability: settings.durability, is_json }
     }
 
-    /// Says that the node has started. Answers whether it serves already.
+    /// Reports that the node has started. Returns whether it is ready.
     pub(crate) fn say(&self, node: &Node, began: Instant) -> bool {
         let took = began.elapsed().as_millis();
         let problem = node.unready();
@@ -55,13 +55,13 @@ impl StartLines {
         if self.is_json {
             self.log(event, &state);
         } else {
-            // Standard output may be a full disk, or closed: the node serves all the same.
+            // Standard output may be a full disk, or closed. The node serves regardless.
             let _ = self.print(&state);
         }
         problem.is_none()
     }
 
-    /// Says that the node serves by now.
+    /// Reports that the node has become ready.
     pub(crate) fn say_ready(&self, began: Instant) {
         let state = format!("ready in {} ms", began.elapsed().as_millis());
         if self.is_json {

@@ -7,7 +7,7 @@ use crate::settings::Settings;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Prints it. `shards`: each of them, too.
+/// Prints the status of the cluster. With `shards`, lists every shard.
 pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
     let status = Asked::of(settings, "this")?.soon().json("/v1/status?scope=cluster", &Ask::Get)?;
     tell!("{}", text_of(&status, shards));
@@ -35,7 +35,7 @@ fn text_of(status: &Value, each: bool) -> String {
     text
 }
 
-/// What is wrong, since when, and what helps.
+/// Formats each problem with its duration and its remedy.
 fn problems(status: &Value) -> String {
     let now = status["time"].as_u64().unwrap_or(0);
     let problem = |problem: &Value| {
@@ -140,7 +140,8 @@ fn shard(shard: &Value) -> Vec<String> {
     vec![place, show(&shard["epoch"]), leader, names(&shard["members"]), names(&shard["learners"]), here]
 }
 
-/// How many shards of each namespace there are, are led, with how many live replicas of how many, and how many get another one.
+/// Returns one row per namespace: the number of shards, how many have a leader, the live and the wanted
+/// replicas, and how many shards are getting a new replica.
 fn by_namespace(shards: &[Value]) -> Vec<Vec<String>> {
     let mut order = Vec::new();
     let mut of: BTreeMap<String, Vec<&Value>> = BTreeMap::new();

@@ -1,11 +1,11 @@
-//! `kvorum cluster verify`: whether the replicas of all shards have the same.
+//! `kvorum cluster verify`: checks that the replicas of each shard hold the same data.
 
 use crate::ask::{Ask, Asked, table};
 use crate::output::tell;
 use crate::settings::Settings;
 use serde_json::Value;
 
-/// Prints what differs and what is not known; an error if there is any of either.
+/// Prints the shards that differ or could not be compared, and returns an error if there are any.
 pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     let verified = Asked::of(settings, "this")?.json("/v1/cluster/verify", &Ask::Get)?;
     let (text, differing) = text_of(&verified);

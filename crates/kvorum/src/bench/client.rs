@@ -1,4 +1,4 @@
-//! A connection under load, of either protocol.
+//! A benchmark connection for either protocol.
 
 use super::http::HttpClient;
 use super::options::{Options, Protocol};
@@ -11,23 +11,23 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// How an operation was answered.
+/// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done,
-    /// There is no such key.
+    /// The key does not exist.
     Missing,
     /// The error's code.
     Error(String),
 }
 
-/// Why there was no answer.
+/// The reason why an operation got no reply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Problem {
-    /// The connection broke; another may do better.
+    /// The connection broke; reconnecting may help.
     #[error("{0}")]
     Broken(String),
-    /// No connection will do better.
+    /// A permanent failure; reconnecting will not help.
     #[error("{0}")]
     Refused(String),
 }
@@ -60,7 +60,7 @@ pub(super) async fn open(options: &Options, address: &str) -> Result<Box<dyn Dup
     let secured = TlsConnector::from(Arc::clone(tls)).connect(name, stream).await;
     let secured =
         secured.map_err(|error| match error.get_ref().is_some_and(|cause| cause.is::<Error>()) {
-            // Another connection would meet the same certificate.
+            // A new connection would get the same certificate.
             true => Problem::Refused(format!("TLS failed: {error}")),
             false => Problem::from(error),
         })?;
@@ -74,7 +74,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// Connects to that node as the options say.
+    /// Connects to the node at `address` with the given options.
     pub(crate) async fn connect(options: &Options, address: &str) -> Result<Client, Problem> {
         let value = workload::value(options.value_bytes, options.seed);
         Ok(match options.protocol {
@@ -83,7 +83,8 @@ impl Client {
         })
     }
 
-    /// Carries the operations out; as many answers are added, in order, or fewer if the connection breaks.
+    /// Executes the operations and appends their results to `answers` in order. There are fewer results if
+    /// the connection breaks.
     pub(crate) async fn perform(
         &mut self,
         operations: &[Operation],

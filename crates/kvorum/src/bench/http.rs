@@ -10,7 +10,7 @@ use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 
-/// A connection.
+/// An HTTP connection.
 pub(crate) struct HttpClient {
     sender: SendRequest<Full<Bytes>>,
     host: String,
@@ -19,16 +19,16 @@ pub(crate) struct HttpClient {
     value: Bytes,
 }
 
-/// Where a key is found.
+/// How the URL of a key is built.
 enum Paths {
-    /// `/v0/entity`, with what follows the key.
+    /// `/v0/entity`, with the query parameters that follow the key.
     Entity(String),
     /// `/v1/ns/{namespace}/keys/`.
     Keys(String),
 }
 
 impl HttpClient {
-    /// Connects.
+    /// Connects to the node at `address`.
     pub(crate) async fn connect(
         options: &Options,
         address: &str,
@@ -36,7 +36,7 @@ impl HttpClient {
     ) -> Result<HttpClient, Problem> {
         let stream = open(options, address).await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        // Ends with the sender; callers that wait for an answer get the error.
+        // The task ends when the sender is dropped. Its errors reach the callers that wait for a response.
         tokio::spawn(connection);
         let paths = match (&options.namespace, options.quorum) {
             (Some(name), _) => Paths::Keys(format!("/v1/ns/{name}/keys/")),
@@ -52,7 +52,7 @@ impl HttpClient {
         })
     }
 
-    /// Sends one operation after the other.
+    /// Sends the operations one at a time.
     pub(crate) async fn perform(
         &mut self,
         operations: &[Operation],

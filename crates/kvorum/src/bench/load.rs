@@ -1,4 +1,5 @@
-//! A run: clients on threads, each in a closed loop or at the times at which its operations fall due.
+//! Executes a benchmark run. Clients are spread over threads, and each sends in a closed loop or on a fixed
+//! schedule.
 
 use super::client::{Client, Problem};
 use super::options::Options;
@@ -10,27 +11,27 @@ use std::time::Duration;
 use tokio::sync::{Barrier, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// Before a broken connection is made anew.
+/// The delay before a broken connection is reopened.
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 
-/// Whether a run is to end before its time.
+/// Signals that a run should end early.
 pub(crate) type Ended = watch::Receiver<bool>;
 
-/// All clients of a run.
+/// The state shared by all clients of a run.
 pub(crate) struct Run {
     options: Options,
-    /// Operations per second of all clients; none in a closed loop.
+    /// The operations per second of all clients together; `None` in a closed loop.
     rate: Option<u64>,
-    /// Operations that may still begin.
+    /// The number of operations that may still be started.
     left: AtomicI64,
     ended: Ended,
-    /// Clients wait here for each other until all have their connections: making them is no part of the load.
+    /// Clients wait here until all are connected, so that connecting is not measured.
     connected: Barrier,
-    /// When all had them.
+    /// The time at which all clients were connected.
     start: OnceLock<Instant>,
 }
 
-/// What came of a run.
+/// The result of a run.
 pub(crate) struct Outcome {
     pub(crate) tally: Tally,
     pub(crate) took: Duration,
@@ -49,7 +50,7 @@ impl Run {
         })
     }
 
-    /// Runs all clients to the end of the run's time or operations, or until it is ended.
+    /// Runs all clients until the time or the operations are used up, or the run is interrupted.
     pub(crate) fn execute(self: &Arc<Run>) -> Result<Outcome, String> {
         let threads = self.options.threads;
         let spawn = |thread| {
@@ -67,7 +68,7 @@ impl Run {
         Ok(Outcome { tally, took: self.start.get().map_or(Duration::ZERO, Instant::elapsed) })
     }
 
-    /// The clients of one thread.
+    /// Runs the clients of one thread.
     fn thread(self: &Arc<Run>, thread: u64) -> Result<Tally, String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -95,7 +96,7 @@ impl Run {
         let mut ended = self.ended.clone();
         let address = self.address(number);
         let connected = Client::connect(options, address).await;
-        // Also who has none: the others wait for all.
+        // Wait even if connecting failed, because the barrier needs all clients.
         self.connected.wait().await;
         let mut connection = Some(connected.map_err(|problem| format!("cannot load {address}: {problem}"))?);
         let start = *self.start.get_or_init(Instant::now);
@@ -124,7 +125,8 @@ impl Run {
         Ok(tally)
     }
 
-    /// Waits until something is due; puts when each operation of the next round fell due into `due`. False at the end.
+    /// Waits until an operation is due, and fills `due` with the scheduled times of the next batch. Returns
+    /// `false` when the run is over.
     async fn begin(
         &self,
         schedule: &mut Schedule,
@@ -159,13 +161,13 @@ impl Run {
         !due.is_empty()
     }
 
-    /// The node of that client.
+    /// Returns the address of the node for client `number`.
     fn address(&self, number: u64) -> &str {
         let place = usize::try_from(number).unwrap_or_default() % self.options.addresses.len().max(1);
         self.options.addresses.get(place).map_or("", String::as_str)
     }
 
-    /// A new connection, if there is one to be had before the end.
+    /// Reconnects. Returns `None` if that does not succeed before the run ends.
     async fn reconnect(&self, address: &str, end: Instant) -> Result<Option<Client>, String> {
         loop {
             let next = Instant::now() + RECONNECT_AFTER;
@@ -182,9 +184,9 @@ impl Run {
     }
 }
 
-/// When a client's operations fall due.
+/// The times at which a client's operations are due.
 struct Schedule {
-    /// Of the next one, and the time to the one after it; none in a closed loop.
+    /// The time of the next operation, and the interval between operations; `None` in a closed loop.
     next: Option<(Instant, Duration)>,
 }
 
@@ -192,7 +194,7 @@ impl Schedule {
     fn new(rate: Option<u64>, clients: u64, number: u64, start: Instant) -> Schedule {
         let next = rate.map(|rate| {
             let apart = Duration::from_secs_f64(clients as f64 / rate as f64);
-            // Clients take turns instead of all being due at once.
+            // Stagger the clients, so that they are not all due at once.
             (start + apart.mul_f64(number as f64 / clients as f64), apart)
         });
         Schedule { next }
@@ -202,7 +204,7 @@ impl Schedule {
         self.next.map(|(next, _)| next)
     }
 
-    /// When the operation that can be sent now fell due; none if it does not yet.
+    /// Takes the next operation and returns its scheduled time; `None` if it is not due yet.
     fn take(&mut self, now: Instant) -> Option<Instant> {
         let Some((next, apart)) = &mut self.next else { return Some(now) };
         (*next <= now).then(|| {
@@ -221,12 +223,12 @@ mod tests {
     fn operations_fall_due_evenly_whatever_the_answers_take() {
         let start = Instant::now();
         let at = |micros| start + Duration::from_micros(micros);
-        // Four clients, 1000 operations a second: one of this client each 4 ms, the second client 1 ms behind the first.
+        // Four clients at 1000 operations per second: each sends every 4 ms, the second 1 ms after the first.
         let mut schedule = Schedule::new(Some(1000), 4, 1, start);
         assert_eq!(schedule.take(at(999)), None);
         assert_eq!(schedule.take(at(1000)), Some(at(1000)));
         assert_eq!(schedule.take(at(1500)), None);
-        // A stall of 20 ms: what fell due meanwhile counts from then.
+        // After a stall of 20 ms, the delayed operations keep their scheduled times.
         let late: Vec<_> = std::iter::from_fn(|| schedule.take(at(21_000))).collect();
         assert_eq!(late, [at(5000), at(9000), at(13_000), at(17_000), at(21_000)]);
         let mut closed = Schedule::new(None, 4, 1, start);

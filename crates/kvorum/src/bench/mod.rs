@@ -15,13 +15,13 @@ use load::{Ended, Outcome, Run};
 use options::{Protocol, Ramp};
 use tokio::sync::watch;
 
-/// A step whose rate falls below this share of what was asked for has passed the breaking point.
+/// A step that achieves less than this fraction of the requested rate has passed the breaking point.
 const KEPT_SHARE_MIN: f64 = 0.95;
 
-/// Steps of a ramp.
+/// The maximum number of steps in a ramp.
 const STEPS_MAX: u64 = 1000;
 
-/// Runs the load and prints what came of it.
+/// Runs the benchmark and prints the results.
 pub(crate) fn bench(options: &Options) -> Result<(), String> {
     let ended = end_on_signals()?;
     tell_line!("{}", describe(options));
@@ -73,7 +73,7 @@ fn climb(options: &Options, ramp: Ramp, ended: &Ended) -> Result<(), String> {
     Ok(())
 }
 
-/// Becomes true when a signal asks for the end; a second one doesn't wait for it.
+/// Returns a flag that is set when a signal asks the run to end. A second signal exits immediately.
 fn end_on_signals() -> Result<Ended, String> {
     let (sender, ended) = watch::channel(false);
     crate::serve::on_signals(move || {

@@ -1,4 +1,4 @@
-//! What `kvorum bench` can be told.
+//! The options of `kvorum bench`.
 
 use crate::address::split;
 use crate::reach::{Trust, authorization, is_secured, login};
@@ -8,65 +8,68 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::rustls::ClientConfig;
 
-/// A connection needs a place in the histograms and a socket each: more than that no machine serves.
+/// The maximum number of connections. Each needs its own histograms and a socket, and no machine handles
+/// more.
 const CLIENTS_MAX: u64 = 20_000;
 
-/// Commands that a connection sends at once.
+/// The maximum pipeline depth.
 const PIPELINE_MAX: u64 = 4096;
 
-/// Largest value.
+/// The maximum value size.
 const VALUE_BYTES_MAX: u64 = 512 << 20;
 
-/// Which protocol is spoken.
+/// The protocol to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// `GET` and `SET`.
     Resp,
-    /// `GET` and `PUT`: of `/v0/entity`, or of `/v1/ns/{namespace}/keys/{key}` if a namespace is named.
+    /// `GET` and `PUT` on `/v0/entity`, or on `/v1/ns/{namespace}/keys/{key}` if a namespace is given.
     Http,
 }
 
-/// Rates that rise until the node does not keep up.
+/// A rate that rises in steps until the node cannot keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ramp {
     /// Operations per second of the first step.
     pub(crate) start: u64,
-    /// Added with each step.
+    /// The increase of the rate with each step.
     pub(crate) step: u64,
-    /// Where it ends: a step whose 99th percentile is above.
+    /// The ramp ends with the first step whose 99th percentile latency exceeds this.
     pub(crate) until_p99: Duration,
 }
 
-/// A run.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     pub(crate) protocol: Protocol,
-    /// Nodes; clients take turns.
+    /// The addresses of the nodes, assigned to clients round-robin.
     pub(crate) addresses: Vec<String>,
-    /// With TLS, and whom to trust.
+    /// The TLS configuration; `None` for plain connections.
     pub(crate) tls: Option<Arc<ClientConfig>>,
-    /// The words of `AUTH`.
+    /// The arguments of `AUTH`.
     pub(crate) login: Option<Vec<String>>,
-    /// The header of HTTP for the same.
+    /// The HTTP `Authorization` header for the same credentials.
     pub(crate) authorization: Option<String>,
     pub(crate) namespace: Option<String>,
-    /// Copies that must answer, and copies that are asked, in an available namespace over HTTP.
+    /// `ack` and `from` for an available namespace over HTTP: the replicas that must reply, and those that
+    /// are asked.
     pub(crate) quorum: Option<(u64, u64)>,
-    /// `CONSISTENCY READ`'s word, if the default of the namespace is not wanted.
+    /// The argument of `CONSISTENCY READ`; `None` for the namespace's default.
     pub(crate) read: Option<String>,
     pub(crate) clients: u64,
     pub(crate) threads: u64,
     pub(crate) pipeline: u64,
     /// How long a run, or a step of a ramp, takes.
     pub(crate) time: Duration,
-    /// Operations after which a run ends, if before its time.
+    /// The number of operations after which a run ends, unless its time is up first.
     pub(crate) requests: Option<u64>,
-    /// Operations per second of all clients together (open loop); `None`: as fast as answers come (closed loop).
+    /// Operations per second of all clients together (open loop); `None` to send as fast as replies arrive
+    /// (closed loop).
     pub(crate) rate: Option<u64>,
     pub(crate) ramp: Option<Ramp>,
     pub(crate) reads_percent: u64,
     pub(crate) keys: u64,
-    /// Skew of the choice of keys; 0: all alike.
+    /// The Zipf exponent of the key distribution; 0 for a uniform one.
     pub(crate) zipf: f64,
     pub(crate) value_bytes: u64,
     pub(crate) seed: u64,
@@ -200,7 +203,7 @@ fn parse_skew(text: &str) -> Result<f64, String> {
 }
 
 impl Options {
-    /// What was said, on the command line and in the settings.
+    /// Builds the options from the command line and the settings.
     pub(crate) fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
         let number = |name: &str| matches.get_one::<u64>(name).copied().unwrap_or_default();
         let is_http = matches.get_one::<String>("protocol").is_some_and(|name| name == "http");

@@ -1,4 +1,4 @@
-//! A client of the Redis protocol that only counts: it finds where replies end and which are errors.
+//! A minimal client of the Redis protocol. It only finds where replies end and which of them are errors.
 
 use super::client::{Answer, Duplex, Problem, open};
 use super::options::Options;
@@ -6,10 +6,10 @@ use super::workload::{Operation, key_name};
 use std::io::Write as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Bytes that are read at once.
+/// The number of bytes reserved for one read.
 const READ_BYTES: usize = 64 << 10;
 
-/// A connection.
+/// A RESP connection.
 pub(crate) struct RespClient {
     stream: Box<dyn Duplex>,
     value: Vec<u8>,
@@ -18,7 +18,7 @@ pub(crate) struct RespClient {
 }
 
 impl RespClient {
-    /// Connects, gives the password, selects the namespace and says how to read.
+    /// Connects, authenticates, selects the namespace and sets the read mode.
     pub(crate) async fn connect(
         options: &Options,
         address: &str,
@@ -43,7 +43,7 @@ impl RespClient {
         Ok(client)
     }
 
-    /// Sends the operations at once and waits for all answers.
+    /// Sends the operations as a pipeline and waits for all replies.
     pub(crate) async fn perform(
         &mut self,
         operations: &[Operation],
@@ -97,7 +97,8 @@ fn push(into: &mut Vec<u8>, words: &[&[u8]]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The first reply in `bytes` and its length, if all of it is there. An array counts as done, whatever is in it.
+/// Parses the first reply in `bytes` and returns it with its length; `None` if it is incomplete. An array
+/// counts as a success, whatever it contains.
 fn reply(bytes: &[u8]) -> Result<Option<(Answer, usize)>, Problem> {
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
     let line = bytes.get(1..end).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What was counted, and how it is told.
+//! Collects and formats benchmark statistics.
 
 use super::client::Answer;
 use hdrhistogram::Histogram;
@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Latencies above are counted as this.
+/// Higher latencies are recorded as this value.
 const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
 
-/// Digits of a latency that count.
+/// The significant digits of a recorded latency.
 const DIGITS: u8 = 3;
 
-/// Kinds of errors that are told apart; the rest count as `other`.
+/// The number of error kinds that are counted separately. The rest count as `other`.
 const ERROR_KINDS_MAX: usize = 16;
 
 /// Counts and latencies of some clients.
@@ -29,7 +29,7 @@ impl Tally {
         Tally { reads: histogram(), writes: histogram(), missing: 0, errors: BTreeMap::new(), broken: 0 }
     }
 
-    /// An answer, that long after the operation was sent or fell due.
+    /// Records a result that arrived `latency` after its operation was sent or was due.
     pub(crate) fn answer(&mut self, is_read: bool, latency: Duration, answer: &Answer) {
         match answer {
             Answer::Error(code) => {
@@ -45,12 +45,12 @@ impl Tally {
         histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(LATENCY_MICROS_MAX));
     }
 
-    /// A connection broke.
+    /// Records a broken connection.
     pub(crate) fn broke(&mut self) {
         self.broken += 1;
     }
 
-    /// Adds what other clients counted.
+    /// Merges the statistics of other clients.
     pub(crate) fn add(&mut self, other: &Tally) -> Result<(), String> {
         let failed = |error: hdrhistogram::errors::AdditionError| error.to_string();
         self.reads.add(&other.reads).map_err(failed)?;
@@ -63,12 +63,12 @@ impl Tally {
         Ok(())
     }
 
-    /// Operations that were answered without an error.
+    /// Returns the number of successful operations.
     pub(crate) fn operations(&self) -> u64 {
         self.reads.len() + self.writes.len()
     }
 
-    /// Answers that were errors, and connections that broke.
+    /// Returns the number of error replies and broken connections.
     pub(crate) fn failures(&self) -> u64 {
         self.errors.values().sum::<u64>() + self.broken
     }
@@ -80,7 +80,7 @@ impl Tally {
         Ok(Duration::from_micros(all.value_at_percentile(percent)))
     }
 
-    /// The table of a run of that length.
+    /// Formats the result table for a run of duration `took`.
     pub(crate) fn table(&self, took: Duration) -> Result<String, String> {
         let mut all = self.reads.clone();
         all.add(&self.writes).map_err(|error| error.to_string())?;
@@ -95,7 +95,7 @@ impl Tally {
         Ok(text)
     }
 
-    /// Errors, if there were any, and reads that found nothing.
+    /// Describes errors, broken connections and reads that found nothing, if there were any.
     pub(crate) fn remarks(&self) -> String {
         let mut text = String::new();
         if self.missing > 0 {
@@ -123,7 +123,7 @@ fn row(name: &str, histogram: &Histogram<u64>, took: Duration) -> String {
 fn histogram() -> Histogram<u64> {
     match Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, DIGITS) {
         Ok(histogram) => histogram,
-        // Bounds and digits are constants that the library takes, as every test shows.
+        // The bounds and digits are constants that the library accepts, as every test shows.
         Err(error) => unreachable!("{error}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Which operations come: keys, reads and writes, from a seed.
+//! Generates a seeded sequence of reads and writes.
 
 use super::options::Options;
 use rand::rngs::SmallRng;
@@ -8,9 +8,9 @@ use rand_distr::{Distribution as _, Zipf};
 /// One operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Operation {
-    /// A read; else a write.
+    /// Whether this is a read rather than a write.
     pub(crate) is_read: bool,
-    /// Which key.
+    /// The number of the key.
     pub(crate) key: u64,
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    /// Of the client of that number.
+    /// Creates the workload of client number `client`.
     pub(crate) fn new(options: &Options, client: u64) -> Workload {
-        // An error would mean a skew or count out of the range that the options allow.
+        // This fails only for a skew or key count that the options do not allow.
         let zipf = (options.zipf > 0.0).then(|| Zipf::new(options.keys as f64, options.zipf).ok()).flatten();
         let random = SmallRng::seed_from_u64(options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ client);
         Workload { random, keys: options.keys, reads_percent: options.reads_percent, zipf }
@@ -34,7 +34,7 @@ impl Workload {
     /// The next operation.
     pub(crate) fn next(&mut self) -> Operation {
         let key = match &self.zipf {
-            // Ranks are spread over all keys, so that the popular ones don't stand together.
+            // Scatter the ranks over all keys, so that the popular keys are not adjacent.
             Some(zipf) => {
                 (zipf.sample(&mut self.random) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) % self.keys
             }
@@ -49,7 +49,7 @@ pub(crate) fn key_name(key: u64) -> String {
     format!("key:{key:012}")
 }
 
-/// The value that all writes carry: bytes that compression finds something in, as in life.
+/// Returns the value used by all writes. It is partly compressible, like real data.
 pub(crate) fn value(bytes: u64, seed: u64) -> Vec<u8> {
     let mut random = SmallRng::seed_from_u64(seed);
     (0..bytes).map(|_| b'a' + random.random_range(0..16u8)).collect()

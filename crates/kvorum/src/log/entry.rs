@@ -1,44 +1,45 @@
-//! One event of the log, taken apart: text for people, and what programs look for.
+//! A log event, split into human-readable text and structured fields.
 
 use std::fmt::{Debug, Write as _};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level};
 
-/// Texts longer than this many bytes are cut.
+/// Texts longer than this many bytes are truncated.
 pub(crate) const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// Longer facts are cut: they are names and ids.
+/// Longer structured fields are truncated. They hold only names and ids.
 const FACT_BYTES_MAX: usize = 256;
 
-/// The fields that lines in JSON have of their own. The message of an event with a word names them already.
+/// The structured fields, which have their own keys in JSON lines. The message of a named event already
+/// mentions them.
 const FACTS: [&str; 4] = ["namespace", "shard", "peer", TRACE];
 
 const TRACE: &str = "trace_id";
 
-/// Something that was logged, without its time.
+/// A log event, without its timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Entry {
     pub(crate) level: Level,
-    /// The word by which programs know what happened; empty: there is none.
+    /// The machine-readable event name; empty if there is none.
     pub(crate) event: String,
-    /// The message, and the fields that are no facts.
+    /// The message, followed by the fields that are not structured.
     pub(crate) text: String,
-    /// What it is about, by the names of [`FACTS`].
+    /// The structured fields, named as in [`FACTS`].
     pub(crate) facts: Vec<(&'static str, String)>,
-    /// How many like it were left out.
+    /// The number of similar events that were suppressed.
     pub(crate) more: u64,
-    /// Whether it is written, and not only kept for the console.
+    /// Whether the event is written to standard error, and not only kept for the console.
     pub(crate) is_written: bool,
 }
 
 impl Entry {
-    /// A line of the program itself.
+    /// Creates an event that does not come from a tracing call.
     pub(crate) fn new(level: Level, event: &str, text: impl Into<String>) -> Entry {
         let text = cut(text.into(), TEXT_BYTES_MAX);
         Entry { level, event: event.to_owned(), text, facts: Vec::new(), more: 0, is_written: true }
     }
 
-    /// What a tracing call says, behind the names of the `spans` that it is in.
+    /// Converts a tracing event, prefixing its text with the enclosing `spans`.
     pub(crate) fn of(event: &Event<'_>, spans: &str) -> Entry {
         let mut fields = Fields::default();
         event.record(&mut fields);
@@ -48,7 +49,7 @@ impl Entry {
         entry
     }
 
-    /// The text, and how many like it were left out.
+    /// Returns the text, with the number of suppressed similar events if there were any.
     pub(crate) fn whole_text(&self) -> String {
         match self.more {
             0 => self.text.clone(),
@@ -58,7 +59,7 @@ impl Entry {
         }
     }
 
-    /// The facts that a line of text shows behind the message.
+    /// Returns the structured fields that a text line shows after the message.
     pub(crate) fn shown_facts(&self) -> impl Iterator<Item = &(&'static str, String)> {
         self.facts.iter().filter(|(name, _)| self.event.is_empty() || *name == TRACE)
     }
@@ -69,7 +70,7 @@ impl Entry {
 pub(crate) struct Fields {
     message: String,
     event: String,
-    /// Each as ` name=value`.
+    /// The remaining fields, each formatted as ` name=value`.
     pub(crate) others: String,
     facts: Vec<(&'static str, String)>,
 }
@@ -79,7 +80,7 @@ impl Fields {
         match field.name() {
             "message" => self.message = value,
             "event" => self.event = value,
-            // Where the line of a library comes from, told by the crate `log`.
+            // Drop the source location that the `log` crate adds to a library's events.
             name if name.starts_with("log.") => {}
             name if FACTS.contains(&name) && value.is_empty() => {}
             name if FACTS.contains(&name) => self.facts.push((name, cut(value, FACT_BYTES_MAX))),
@@ -98,7 +99,7 @@ impl Visit for Fields {
     }
 }
 
-/// The beginning of a text that is too long.
+/// Truncates a text that is longer than `bytes_max`.
 fn cut(mut text: String, bytes_max: usize) -> String {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max));

@@ -1,4 +1,4 @@
-//! The two forms of a line: text for people, JSON for programs.
+//! The two log formats: text and JSON.
 
 use super::entry::Entry;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// How lines are written.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     Text,
@@ -16,10 +16,10 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// All of them.
+    /// All variants.
     pub(crate) const ALL: [Format; 2] = [Format::Text, Format::Json];
 
-    /// As the setting has it.
+    /// Returns the value of the `log_format` setting.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Format::Text => "text",
@@ -28,24 +28,24 @@ impl Format {
     }
 }
 
-/// The name of this node; none if it is alone, or has not got so far.
+/// The name of this node. It is unset for a standalone node, and early during startup.
 static NODE: OnceLock<String> = OnceLock::new();
 
-/// Lines in JSON name this node from now on.
+/// Adds the node's name to all later JSON lines.
 pub(crate) fn name_node(name: &str) {
     let _ = NODE.set(name.to_owned());
 }
 
-/// Writes lines.
+/// Formats log lines.
 #[derive(Clone, Copy)]
 pub(crate) struct Form {
     pub(crate) format: Format,
-    /// Whether text has colours.
+    /// Whether text lines are coloured.
     pub(crate) colours: bool,
 }
 
 impl Form {
-    /// Adds a line with the time that it is now.
+    /// Appends a line with the current time.
     pub(crate) fn put(self, out: &mut String, entry: &Entry) {
         let mut time = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut time));
@@ -84,7 +84,7 @@ fn put_json(out: &mut String, time: &str, entry: &Entry) {
     out.push('}');
 }
 
-/// A name with a line end in it does not begin another line, and none drives the terminal.
+/// Escapes control characters, so that a logged name can neither forge another line nor control the terminal.
 fn put_escaped(out: &mut String, text: &str) {
     for char in text.chars() {
         match char {

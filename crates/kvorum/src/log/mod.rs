@@ -1,5 +1,5 @@
-//! The log: lines on standard error, written by a thread of their own. Logging never waits or fails, whatever is behind standard error: a full
-//! disk, a pipe without a reader, nothing. Lines that repeat themselves are counted instead.
+//! Logging to standard error, on a dedicated thread. Logging never blocks or fails, even if standard error is
+//! a full disk, a pipe without a reader, or closed. Repeated lines are counted instead of written.
 
 mod entry;
 mod format;
@@ -23,16 +23,16 @@ use tracing_subscriber::registry::{LookupSpan, Scope};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, Registry, reload};
 
-/// Lines that wait for standard error; further ones are counted and left out.
+/// The maximum number of queued lines. Further lines are counted and dropped.
 const LINES_MAX: usize = 1024;
 
-/// How often it is looked whether repeated lines are to be told, if there are no others.
+/// How often an idle logger checks whether summaries of repeated lines are due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the end of the program waits for the last lines.
+/// How long the program waits for the last lines before it exits.
 const LAST_WITHIN: Duration = Duration::from_secs(1);
 
-/// Exit status after a panic, as Rust has it.
+/// The exit status after a panic, the same as Rust's default.
 const EXIT_PANICKED: i32 = 101;
 
 static LOG: OnceLock<Log> = OnceLock::new();
@@ -42,20 +42,20 @@ struct Log {
     lines: SyncSender<Message>,
     format: Format,
     chosen: reload::Handle<Targets, Registry>,
-    /// The least grave lines that are written.
+    /// The least severe level that is written.
     written: AtomicU8,
     last: LogLines,
 }
 
 enum Message {
-    /// An event, and the place in the program that it comes from.
+    /// An event, and its call site.
     Line { place: &'static str, entry: Entry },
-    /// Everything before it is to be written now.
+    /// Requests an acknowledgement once all earlier messages are written.
     Flush(SyncSender<()>),
 }
 
-/// Begins to log what is at least as grave as `level`. From then on a panic on any thread ends the program: the state of what that thread was doing is unknown, and
-/// the store has all that was acknowledged.
+/// Starts logging events that are at least as severe as `level`. From then on a panic on any thread exits the
+/// program: the state of that thread's work is unknown, and the store holds all acknowledged writes.
 pub(crate) fn start(level: LogLevel, format: Format) {
     let colours =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
@@ -84,21 +84,22 @@ pub(crate) fn start(level: LogLevel, format: Format) {
     }));
 }
 
-/// Logs more or less from now on.
+/// Changes the log level.
 pub(crate) fn set_level(level: LogLevel) {
     if let Some(log) = LOG.get() {
         log.written.store(level as u8, Relaxed);
-        // It fails only if there is no log any more.
+        // This fails only if the subscriber is gone.
         let _ = log.chosen.reload(targets(level));
     }
 }
 
-/// The last lines, for the console.
+/// Returns the most recent lines, for the console.
 pub(crate) fn last_lines() -> LogLines {
     LOG.get().map(|log| log.last.clone()).unwrap_or_default()
 }
 
-/// What is logged. What has changed is always kept for the console. What libraries say is for those who look for faults in them.
+/// Returns the filter for a level. Events at `INFO` are always collected for the console. Events of libraries
+/// are logged only at the levels meant for debugging them.
 fn targets(level: LogLevel) -> Targets {
     let (own, others) = match level {
         LogLevel::Error | LogLevel::Warn | LogLevel::Info => (Level::INFO, None),
@@ -109,17 +110,17 @@ fn targets(level: LogLevel) -> Targets {
     Targets::new().with_target("kvorum", own).with_default(others)
 }
 
-/// How lines are written; `None`: there is no log.
+/// Returns the log format; `None` if logging has not been started.
 pub(crate) fn format() -> Option<Format> {
     LOG.get().map(|log| log.format)
 }
 
-/// Logs what is to be read whatever the level: that the program serves, or why it has ended.
+/// Logs an event regardless of the level: that the program is serving, or why it has exited.
 pub(crate) fn tell(level: Level, event: &'static str, text: String) {
     send(event, Entry::new(level, event, text));
 }
 
-/// Waits until everything is written that was logged, but not for long.
+/// Waits briefly until all logged events are written.
 pub(crate) fn flush() {
     let Some(log) = LOG.get() else { return };
     let (sender, done) = sync_channel(1);
@@ -134,10 +135,10 @@ fn send(place: &'static str, entry: Entry) {
     }
 }
 
-/// Takes what tracing calls say.
+/// The tracing layer that passes events to the logging thread.
 struct Lines;
 
-/// The fields of a span, as lines show them.
+/// The formatted fields of a span.
 struct SpanFields(String);
 
 impl<S: Subscriber + for<'l> LookupSpan<'l>> Layer<S> for Lines {
@@ -177,7 +178,8 @@ fn level_of(level: Level) -> LogLevel {
     }
 }
 
-/// Keeps what has changed for the console. The audit log is one of its own, and would leave no room for others.
+/// Keeps events at `Info` or above for the console. Audit events are excluded, because they would crowd out
+/// the rest.
 fn keep(entry: &Entry, last: &LogLines) {
     let level = level_of(entry.level);
     if level <= LogLevel::Info && entry.event != "audit" {
@@ -212,7 +214,7 @@ fn write_all(messages: &Receiver<Message>, form: Form, last: &LogLines) {
             Ok(Message::Flush(done)) => flushed = Some(done),
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        // If that fails, too, there is no place left for the report.
+        // If writing to standard error fails, there is nowhere left to report it.
         let _ = std::io::stderr().write_all(out.as_bytes());
         if let Some(done) = flushed {
             let _ = done.try_send(());
@@ -225,7 +227,8 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// A background thread that was gone left a program that took connections, and answered nothing any more.
+    /// Regression test: after a background thread had panicked, the program accepted connections but never
+    /// replied.
     #[test]
     fn a_panic_on_any_thread_ends_the_program() {
         const CHILD: &str = "PANICS_IN_A_THREAD";

@@ -1,5 +1,6 @@
-//! Log lines that repeat themselves: of one place in the program each text is written once in ten seconds, and some different ones. The others are
-//! counted, and the last of them is written with their number when the ten seconds are over. So what goes on and on is one line in ten seconds.
+//! Rate-limits repeated log lines. Within ten seconds, each call site writes each text once, and only a
+//! limited number of different texts. The rest are counted, and the last of them is written with that count
+//! when the window ends. A persistent condition therefore produces one line every ten seconds.
 
 use super::entry::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,23 +9,24 @@ use std::time::Duration;
 
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 
-/// Different texts of one place in that time.
+/// The maximum number of different texts per call site and window.
 const TEXTS_MAX: usize = 20;
 
-/// What was written lately, by the place in the program that it came from: there are only so many.
+/// The recently written lines, by call site. The number of call sites bounds its size.
 #[derive(Default)]
 pub(crate) struct Repeats(BTreeMap<&'static str, Place>);
 
 struct Place {
     began: Duration,
-    /// Hashes of what was written.
+    /// The hashes of the lines written in this window.
     texts: BTreeSet<u64>,
     left_out: u64,
     last: Option<Entry>,
 }
 
 impl Repeats {
-    /// Whether a line is to be written now. Otherwise it is counted. `now` is the time since some fixed moment.
+    /// Returns whether a line should be written now; otherwise it is counted. `now` is the time since any
+    /// fixed moment.
     pub(crate) fn is_new(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
         let new = || Place { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
         let place = self.0.entry(place).or_insert_with(new);
@@ -36,7 +38,7 @@ impl Repeats {
         false
     }
 
-    /// Lines for what was left out, of places whose time is over.
+    /// Returns the summary lines of the call sites whose window has ended.
     pub(crate) fn over(&mut self, now: Duration) -> Vec<Entry> {
         let mut lines = Vec::new();
         self.0.retain(|_, place| {
@@ -44,7 +46,7 @@ impl Repeats {
                 return true;
             }
             let Some(last) = place.last.take() else { return false };
-            // It is written now.
+            // The summary counts as written in the new window.
             let texts = [hash(&last)].into();
             lines.push(Entry { more: place.left_out, ..last });
             *place = Place { began: now, texts, left_out: 0, last: None };
@@ -74,7 +76,7 @@ mod tests {
     fn a_line_that_repeats_itself_is_written_once_and_then_counted() {
         let mut repeats = Repeats::default();
         let mut written = Vec::new();
-        // As the leader of a control plane did about one dead node: 27 lines a second.
+        // The control plane's leader once logged 27 lines per second about one dead node.
         for tick in 0..27 * 25 {
             let now = SECOND * tick / 27;
             written.extend(repeats.over(now));

@@ -1,5 +1,5 @@
-//! What may follow what is typed: commands and their syntax from the server's documentation, namespaces and keys from the server itself, which is
-//! asked on a connection of its own.
+//! Completion and hints for the prompt. Commands and their syntax come from the server's documentation.
+//! Namespaces and keys are fetched from the server over a separate connection.
 
 use super::connection::{Connection, Target};
 use super::docs::{Doc, Docs};
@@ -9,10 +9,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How long a person waits for names from the server.
+/// The timeout for fetching names from the server while the user waits.
 const NAMES_WITHIN: Duration = Duration::from_millis(50);
 
-/// Keys that are offered at most.
+/// The maximum number of keys offered.
 const KEYS_MAX: usize = 100;
 
 /// Completion for one server, user and namespace.
@@ -25,14 +25,14 @@ pub(super) struct Complete {
 /// A line up to the cursor.
 struct Typed {
     words: Vec<String>,
-    /// Where the word begins that is being typed.
+    /// The offset of the word that is being typed.
     start: usize,
-    /// That word, without a quote before it.
+    /// That word, without its opening quote.
     part: String,
 }
 
 impl Typed {
-    /// `None`: a quote ends within a word.
+    /// Parses a line. Returns `None` if a quote ends within a word.
     fn of(line: &str) -> Option<Typed> {
         let (mut start, mut quote, mut is_escaped) = (0, None, false);
         for (at, letter) in line.char_indices() {
@@ -62,7 +62,7 @@ impl Complete {
         Rc::ptr_eq(&self.docs, docs) && self.target == *target
     }
 
-    /// The words that can stand in place of the last one, and where it begins.
+    /// Returns the offset of the last word and its possible completions.
     pub(super) fn words(&self, line: &str) -> (usize, Vec<String>) {
         let Some(Typed { words, start, part }) = Typed::of(line) else { return (line.len(), Vec::new()) };
         let is = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name));
@@ -82,7 +82,8 @@ impl Complete {
         (start, found)
     }
 
-    /// A key where there may be one, and words of the syntax.
+    /// Completes an argument: with keys where the command takes one, otherwise with the keywords of its
+    /// syntax.
     fn arguments(&self, words: &[String], part: &str) -> Vec<String> {
         let Some((doc, name_words)) = self.docs.find(words) else { return Vec::new() };
         if doc.has_key_at(words.len() - name_words) {
@@ -95,7 +96,7 @@ impl Complete {
         found
     }
 
-    /// What may follow the line, as its documentation has it.
+    /// Returns the syntax of the arguments that may still follow.
     pub(super) fn syntax(&self, line: &str) -> Option<String> {
         let Typed { mut words, part, .. } = Typed::of(line)?;
         let is_word_open = !part.is_empty();
@@ -116,7 +117,7 @@ impl Complete {
         names.filter(|name| name.starts_with(part)).collect()
     }
 
-    /// Keys that begin so; as many as are found in time.
+    /// Returns the keys that start with `part`, as many as are found in time.
     fn keys(&self, part: &str) -> Vec<String> {
         let until = now() + NAMES_WITHIN;
         let mut pattern = Vec::new();
@@ -147,7 +148,7 @@ impl Complete {
         keys
     }
 
-    /// Asks the server; `None`: it did not answer in time, or with an error.
+    /// Sends a command. Returns `None` on a timeout or an error.
     fn ask(&self, words: &[&[u8]], until: Instant) -> Option<Reply> {
         let left = || Some(until.saturating_duration_since(now())).filter(|left| !left.is_zero());
         let mut kept = self.connection.borrow_mut();
@@ -157,7 +158,7 @@ impl Complete {
             None => Connection::open(&self.target, Some(left()?)).ok()?,
         };
         connection.answer_within(left()?).ok()?;
-        // After an error an answer may still come, which would be taken for the next one.
+        // Drop the connection after an error: a late reply would be mistaken for the next one.
         let reply = connection.call(words).ok()?;
         *kept = Some(connection);
         (!matches!(reply, Reply::Error(_))).then_some(reply)
@@ -169,7 +170,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// A key as it has to be typed.
+/// Formats a key as it must be typed, with quotes if necessary.
 fn written(key: Reply) -> Option<String> {
     let Reply::Bulk(key) = key else { return None };
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\');
@@ -185,13 +186,14 @@ fn starts(word: &str, part: &str) -> bool {
     word.get(..part.len()).is_some_and(|start| start.eq_ignore_ascii_case(part))
 }
 
-/// A word of the documentation in the case in which a person types, with a space for what follows.
+/// Converts a keyword to the case in which the user is typing, and appends a space.
 fn alike(word: &str, part: &str) -> String {
     let is_lower = part.bytes().any(|byte| byte.is_ascii_lowercase());
     (if is_lower { word.to_ascii_lowercase() } else { word.to_owned() }) + " "
 }
 
-/// The arguments that are still to come. Of those that may be missing, the ones whose words were typed are left out.
+/// Returns the syntax of the remaining arguments. Optional ones whose keywords were already typed are left
+/// out.
 fn rest(doc: &Doc, given: &[String]) -> String {
     let mut left = given.len();
     let mut coming: Vec<&str> = Vec::new();
@@ -205,7 +207,7 @@ fn rest(doc: &Doc, given: &[String]) -> String {
             }
             continue;
         }
-        // `key [key ...]` is one word, and then perhaps more.
+        // `key [key ...]` is one required word, optionally followed by more.
         let (first, more) = argument
             .split_once(" [")
             .map_or((argument, None), |(first, _)| (first, argument.get(first.len() + 1..)));

@@ -5,19 +5,19 @@ use std::io::{self, BufReader, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-/// A server that does not answer a connection within this is not there.
+/// The connect timeout.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
-/// Where the server is, and what each new connection has to say first.
+/// The address of the server, and the state that each new connection must set up.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     /// `host:port`.
     pub(crate) address: String,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
-    /// The namespace, or the number of a database; `None`: the one that connections begin in.
+    /// The namespace or database number; `None` for the default.
     pub(crate) namespace: Option<String>,
-    /// Whether replies come in version 3 of the protocol.
+    /// Whether to use RESP3.
     pub(crate) is_version_3: bool,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects, and brings the connection into the state that the target names. `within`: how long any answer may take.
+    /// Connects and sets up the state in `target`. `within` is the timeout for each reply.
     pub(crate) fn open(target: &Target, within: Option<Duration>) -> Result<Connection, String> {
         let address = &target.address;
         let failed = |error: &dyn std::fmt::Display| format!("could not connect to {address}: {error}");
@@ -57,7 +57,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Sets how long any answer may take from now on.
+    /// Sets the timeout for later replies.
     pub(crate) fn answer_within(&self, time: Duration) -> io::Result<()> {
         self.stream.get_ref().set_read_timeout(Some(time))
     }
@@ -80,7 +80,8 @@ impl Connection {
         Reply::read(&mut self.stream)
     }
 
-    /// Whether the server has closed the connection since the last reply: then nothing that is sent is carried out.
+    /// Returns whether the server has closed the connection since the last reply, in which case nothing sent
+    /// would be executed.
     pub(crate) fn is_closed(&self) -> bool {
         let stream = self.stream.get_ref();
         if stream.set_nonblocking(true).is_err() {

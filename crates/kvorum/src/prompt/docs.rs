@@ -1,18 +1,18 @@
-//! What a server says of its commands: `COMMAND DOCS`, which Redis has since version 7.
+//! Parses a server's command documentation: `COMMAND DOCS`, available in Redis since version 7.
 
 use super::reply::Reply;
 
 /// A command or subcommand.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Doc {
-    /// In upper case, with the container: `CLIENT SETNAME`.
+    /// The name in upper case, including the container command: `CLIENT SETNAME`.
     pub(crate) name: String,
     pub(crate) summary: String,
     pub(crate) since: String,
     pub(crate) group: String,
-    /// The syntax of each: `[EX seconds]`, `key [key ...]`.
+    /// The syntax of each argument: `[EX seconds]`, `key [key ...]`.
     arguments: Vec<String>,
-    /// Whether each is a key, or several.
+    /// For each argument, whether it takes one or more keys.
     keys: Vec<bool>,
 }
 
@@ -30,7 +30,7 @@ impl Doc {
         self.arguments.iter().map(String::as_str)
     }
 
-    /// Whether the word at this place behind the name is a key.
+    /// Returns whether the word at index `place` after the command name is a key.
     pub(super) fn has_key_at(&self, place: usize) -> bool {
         let last = self.keys.len().saturating_sub(1);
         let is_repeated = |at: usize| self.arguments.get(at).is_some_and(|argument| argument.contains("..."));
@@ -40,14 +40,14 @@ impl Doc {
         }
     }
 
-    /// The fixed words of its arguments.
+    /// Returns the keywords in the command's arguments.
     pub(super) fn tokens(&self) -> impl Iterator<Item = &str> {
         self.arguments().flat_map(tokens)
     }
 }
 
 impl Docs {
-    /// Of the reply to `COMMAND DOCS`.
+    /// Parses the reply to `COMMAND DOCS`.
     pub(crate) fn of(reply: Reply) -> Docs {
         let mut all = Vec::new();
         add(reply, "", &mut all);
@@ -64,7 +64,8 @@ impl Docs {
         named(2).or_else(|| named(1))
     }
 
-    /// Those whose name begins so; subcommands only behind their container.
+    /// Returns the commands whose names begin with `start`. Subcommands match only once their container is
+    /// complete.
     pub(crate) fn starting_with<'d>(&'d self, start: &str) -> impl Iterator<Item = &'d Doc> + use<'d> {
         let start = start.to_ascii_uppercase();
         let words = start.matches(' ').count();
@@ -74,13 +75,13 @@ impl Docs {
     }
 }
 
-/// The fixed words in the syntax of an argument: those in capitals.
+/// Returns the keywords in the syntax of an argument, which are the words in upper case.
 pub(super) fn tokens(argument: &str) -> impl Iterator<Item = &str> {
     let words = argument.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
     words.filter(|word| word.len() > 1 && word.bytes().all(|byte| !byte.is_ascii_lowercase()))
 }
 
-/// Fields of a map, by name.
+/// Returns the fields of a map reply, with their names.
 fn fields(reply: Reply) -> Vec<(String, Reply)> {
     let mut items = reply.into_items().into_iter();
     std::iter::from_fn(|| Some((items.next()?.text(), items.next()?))).collect()
@@ -114,7 +115,7 @@ fn argument(reply: Reply) -> (String, bool) {
         (String::new(), String::new(), String::new(), Vec::new(), Vec::new());
     for (field, value) in fields(reply) {
         match field.as_str() {
-            // What is to be shown, if that is another word than the name.
+            // `display_text` takes precedence over the name.
             "name" if name.is_empty() => name = value.text(),
             "display_text" => name = value.text(),
             "type" => kind = value.text(),

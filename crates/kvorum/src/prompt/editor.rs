@@ -1,4 +1,4 @@
-//! The line that is being typed: editing, history and completion by `rustyline`.
+//! The line editor: editing, history and completion with `rustyline`.
 
 use super::complete::Complete;
 use super::connection::Target;
@@ -19,13 +19,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// Lines that are kept.
+/// The maximum number of lines in the history.
 const LINES_MAX: usize = 10_000;
 
-/// What became of a line.
+/// The result of reading a line.
 pub(super) enum Typed {
     Line(String),
-    /// Ctrl-C: it is not wanted.
+    /// Ctrl-C: the line is discarded.
     Nothing,
     /// Ctrl-D.
     End,
@@ -33,14 +33,14 @@ pub(super) enum Typed {
 
 pub(super) struct Editor {
     editor: rustyline::Editor<Help, FileHistory>,
-    /// Where the history is stored, if it can be.
+    /// The history file; `None` if the history cannot be stored.
     file: Option<PathBuf>,
 }
 
 impl Editor {
-    /// With the history of earlier prompts.
+    /// Creates an editor and loads the history of earlier sessions.
     pub(super) fn new() -> Result<Editor, String> {
-        // What is typed goes to the terminal although replies go to a file.
+        // Edit on the terminal even if replies are redirected to a file.
         let behavior = if stdout().is_terminal() { Behavior::Stdio } else { Behavior::PreferTerm };
         let config = Config::builder()
             .max_history_size(LINES_MAX)
@@ -54,13 +54,13 @@ impl Editor {
         let mut editor = rustyline::Editor::with_config(config).map_err(|error| error.to_string())?;
         let file = history_file();
         if let Some(file) = &file {
-            // There is none before the first prompt.
+            // The file does not exist before the first session.
             let _ = editor.load_history(file);
         }
         Ok(Editor { editor, file })
     }
 
-    /// Reads a line, with help from this server.
+    /// Reads a line, with completion and hints for the given server.
     pub(super) fn read(&mut self, prompt: &str, docs: &Rc<Docs>, target: &Target) -> Result<Typed, String> {
         let former = self.editor.helper_mut().and_then(|help| help.0.take());
         let complete = former.filter(|former| former.is_for(docs, target));
@@ -94,7 +94,8 @@ impl Editor {
         }
         let is_new = self.editor.add_history_entry(line).unwrap_or(false);
         if let Some(file) = self.file.as_ref().filter(|_| is_new) {
-            // At once: the program may be ended. Without a file the history lasts as long as the prompt.
+            // Save immediately, because the program may be killed. Without a file the history lasts only for
+            // this session.
             let history = self.editor.history_mut();
             let stored = if file.exists() { history.append(file) } else { history.save(file) };
             if stored.is_err() {
@@ -104,7 +105,7 @@ impl Editor {
     }
 }
 
-/// In the user's folder for state, which other users can't read.
+/// Returns the path of the history file, in the user's state directory, which other users cannot read.
 fn history_file() -> Option<PathBuf> {
     let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
@@ -117,10 +118,10 @@ fn make_folder(path: &Path) -> std::io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Whether a line may have a password in it.
+/// Returns whether a line may contain a password.
 fn has_password(line: &str) -> bool {
     let words = words::split(line.as_bytes());
-    // One that is not closed is no command, and may be the start of any.
+    // A line with an unclosed quote cannot be parsed, and may be the start of any command.
     let Some(words) = words else { return true };
     let is = |at: usize, names: &[&str]| {
         let word = words.get(at).map(Vec::as_slice).unwrap_or_default();
@@ -135,10 +136,10 @@ fn has_password(line: &str) -> bool {
         || is(first, &["CONFIG"]) && later(&["requirepass", "masterauth", "tls-key-file-pass"])
 }
 
-/// What helps while a line is typed; `None`: nothing.
+/// The source of completions and hints; `None` disables them.
 struct Help(Option<Complete>);
 
-/// The syntax of what may follow. It is shown, not typed.
+/// A hint with the syntax of the remaining arguments. It is displayed, never inserted.
 struct Syntax(String);
 
 impl Hint for Syntax {

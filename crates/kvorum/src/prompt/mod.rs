@@ -27,26 +27,27 @@ use std::time::{Duration, Instant};
 /// A command that takes longer has its time shown.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// What came of a line.
+/// The result of executing a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Done,
     Failed,
-    /// The user wants no more.
+    /// The user asked to exit.
     Quit,
 }
 
 struct Prompt {
     session: Session,
     form: Form,
-    /// Whether a person types at a terminal, and is asked before much is deleted.
+    /// Whether a user at a terminal is asked to confirm destructive commands.
     is_watched: bool,
     docs: Rc<Docs>,
-    /// At a terminal.
+    /// The line editor, in interactive mode.
     editor: Option<Editor>,
 }
 
-/// Executes one command, or those of standard input, or what is typed. The exit status is 1 if one of them failed.
+/// Executes one command, the commands on standard input, or an interactive session. The exit status is 1 if a
+/// non-interactive command failed.
 pub(crate) fn run(options: Options) -> ExitCode {
     let Options { target, form, asks, words } = options;
     let is_typing = stdin().is_terminal() && words.is_empty();
@@ -80,12 +81,12 @@ fn complain(problem: &str) -> Outcome {
 }
 
 impl Prompt {
-    /// Executes the lines of standard input; answers whether all went well.
+    /// Executes the lines of standard input. Returns whether all succeeded.
     fn read_lines(&mut self) -> bool {
         let mut is_fine = true;
         loop {
             let mut line = Vec::new();
-            // The lock ends here: a question may have to read the next line.
+            // Release the lock here, because a confirmation may need to read the next line.
             let read = stdin().lock().read_until(b'\n', &mut line);
             match read {
                 Ok(0) => return is_fine,
@@ -103,7 +104,7 @@ impl Prompt {
         }
     }
 
-    /// Executes what is typed, until the end of the input.
+    /// Runs an interactive session until the end of the input.
     fn interact(&mut self) -> ExitCode {
         match self.session.connect() {
             Ok(()) => self.docs = self.ask_docs(),
@@ -135,7 +136,7 @@ impl Prompt {
         editor.read(&prompt, &self.docs, &self.session.target)
     }
 
-    /// What stands before the line: `127.0.0.1:6379[users] tx 2> `.
+    /// Returns the prompt text, such as `127.0.0.1:6379[users] tx 2> `.
     fn text(&self) -> String {
         let Session { target, queued, .. } = &self.session;
         let namespace = target.namespace.as_ref().map(|name| format!("[{name}]")).unwrap_or_default();
@@ -143,7 +144,7 @@ impl Prompt {
         format!("{}{namespace}{transaction}> ", target.address)
     }
 
-    /// Servers before Redis 7 have no documentation.
+    /// Fetches the command documentation, which is empty for servers before Redis 7.
     fn ask_docs(&mut self) -> Rc<Docs> {
         let reply = self.session.call(&[b"COMMAND".to_vec(), b"DOCS".to_vec()]);
         reply.map(|reply| Rc::new(Docs::of(reply))).unwrap_or_default()
@@ -226,7 +227,7 @@ impl Prompt {
         Outcome::Done
     }
 
-    /// Prints what comes, until the connection or the program ends.
+    /// Prints incoming messages until the connection or the program ends.
     fn listen(&mut self, words: &[Vec<u8>]) -> Outcome {
         loop {
             match self.session.next() {
@@ -240,7 +241,8 @@ impl Prompt {
         write_bytes(&show(reply, words, self.form));
     }
 
-    /// Asks for a name before much is deleted; answers whether it was given.
+    /// Asks the user to confirm a destructive command by typing a name. Returns whether the command may be
+    /// sent.
     fn confirm(&mut self, words: &[Vec<u8>]) -> bool {
         let Some((wanted, what)) = safety::question(words, self.session.target.namespace.as_deref()) else {
             return true;

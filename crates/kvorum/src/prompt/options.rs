@@ -7,17 +7,17 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, stdout};
 use std::os::unix::ffi::OsStringExt as _;
 
-/// What was asked for.
+/// The parsed options of `kvorum cli`.
 pub(crate) struct Options {
     pub(crate) target: Target,
     pub(crate) form: Form,
-    /// Whether a person is asked before much is deleted.
+    /// Whether destructive commands need confirmation.
     pub(crate) asks: bool,
-    /// The command; empty: those that are typed, or come from standard input.
+    /// The command to execute. If it is empty, commands are read from the terminal or standard input.
     pub(crate) words: Vec<Vec<u8>>,
 }
 
-/// The subcommand.
+/// Returns the definition of the subcommand.
 pub(crate) fn command() -> clap::Command {
     let value = |name: &'static str, short: char, value: &'static str| {
         Arg::new(name).short(short).long(name).value_name(value)
@@ -56,7 +56,7 @@ impl Options {
         let (host, port) = resp.rsplit_once(':').unwrap_or((resp, "6379"));
         let host = text("host").unwrap_or_else(|| host.to_owned());
         let port = matches.get_one::<u16>("port").map_or_else(|| port.to_owned(), u16::to_string);
-        // An address of IPv6 needs brackets before a port.
+        // An IPv6 address needs brackets before a port.
         let host = if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host };
         let form = match () {
             () if matches.get_flag("json") => Form::Json,

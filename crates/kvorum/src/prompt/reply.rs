@@ -2,10 +2,10 @@
 
 use std::io::{self, BufRead, Read as _};
 
-/// Replies inside of replies, at most: a server that sends more is no server of this protocol.
+/// The maximum nesting depth of replies. A deeper reply is a protocol error.
 const DEPTH_MAX: usize = 128;
 
-/// Bytes of a line, which no server sends longer.
+/// The maximum length of a line, which no real server exceeds.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// A reply.
@@ -14,12 +14,12 @@ pub(crate) enum Reply {
     Status(Vec<u8>),
     Error(Vec<u8>),
     Integer(i64),
-    /// As the server wrote it.
+    /// A floating-point number, as the server formatted it.
     Double(String),
     Boolean(bool),
     Nil,
     Bulk(Vec<u8>),
-    /// Text that is meant for people, as it is.
+    /// Human-readable text, to be shown verbatim.
     Verbatim(Vec<u8>),
     Array(Vec<Reply>),
     Set(Vec<Reply>),
@@ -43,7 +43,7 @@ impl Reply {
         }
     }
 
-    /// The items of a list of any kind; a map gives keys and values in turn, as the older protocol has them.
+    /// Returns the items of any aggregate. A map yields alternating keys and values, as in RESP2.
     pub(crate) fn into_items(self) -> Vec<Reply> {
         match self {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => items,
@@ -80,7 +80,7 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
         b'$' => Reply::Bulk(bytes(from, number()?)?),
         b'!' => Reply::Error(bytes(from, number()?)?),
         b'=' => {
-            // Three letters say what kind of text it is.
+            // Skip the three-letter format prefix and its colon.
             let text = bytes(from, number()?)?;
             Reply::Verbatim(text.get(4..).ok_or_else(|| wrong("text without its kind"))?.to_vec())
         }
@@ -91,7 +91,7 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
             let mut pair = || -> io::Result<_> { Ok((read(from, depth + 1)?, read(from, depth + 1)?)) };
             Reply::Map((0..number()?).map(|_| pair()).collect::<io::Result<_>>()?)
         }
-        // Attributes say something of the reply that follows.
+        // Attributes describe the reply that follows, and are ignored.
         b'|' => {
             items(from, number()?.saturating_mul(2), depth)?;
             read(from, depth)?
@@ -117,7 +117,8 @@ fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// A string and the line end behind it. The length is not believed before the bytes are there.
+/// Reads a string and its line ending. Memory is allocated as the bytes arrive, because the length is
+/// untrusted.
 fn bytes(from: &mut impl BufRead, length: i64) -> io::Result<Vec<u8>> {
     let length = u64::try_from(length).map_err(|_| wrong("a negative length"))?;
     let mut bytes = Vec::new();

@@ -1,6 +1,7 @@
-//! What is asked before a command that can't be undone.
+//! Confirmation prompts for irreversible commands.
 
-/// The word that a person has to type before this command is sent, and what it does; `None`: it is sent at once.
+/// Returns the word that the user must type to confirm a command, and a description of its effect; `None` if
+/// it needs no confirmation.
 pub(crate) fn question(words: &[Vec<u8>], namespace: Option<&str>) -> Option<(String, String)> {
     let word =
         |at: usize| words.get(at).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default();

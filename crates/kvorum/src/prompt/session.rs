@@ -1,15 +1,15 @@
-//! Executes commands, and remembers what a new connection has to know after the old one is lost.
+//! Executes commands, and tracks the state that must be restored after a reconnect.
 
 use super::connection::{Connection, Target};
 use super::reply::Reply;
 
-/// What a prompt shows, and what a lost connection takes with it.
+/// A connection and its state, which the prompt displays.
 pub(crate) struct Session {
     pub(crate) target: Target,
     connection: Option<Connection>,
     /// Commands queued since `MULTI`; `None`: there is no transaction.
     pub(crate) queued: Option<usize>,
-    /// The id that the next write has by `CLIENT REQUESTID`.
+    /// The id set by `CLIENT REQUESTID` for the next write.
     request_id: Option<String>,
 }
 
@@ -41,7 +41,7 @@ impl Session {
         Ok(())
     }
 
-    /// Executes a command. An error says that the connection was lost, and what that means.
+    /// Executes a command. If the connection is lost, the error explains what that means for the command.
     pub(crate) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         self.connect()?;
         let Some(connection) = &mut self.connection else { return Err("there is no connection".to_owned()) };
@@ -67,7 +67,7 @@ impl Session {
         connection.read().map_err(|_| "the connection was lost".to_owned())
     }
 
-    /// Only what changes nothing is sent again.
+    /// Handles a lost connection. Only read-only commands are retried.
     fn after_loss(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         let name = word(words, 0).to_ascii_uppercase();
         let queued = self.queued.take();
@@ -126,7 +126,7 @@ impl Session {
     }
 }
 
-/// Whether the server says that a command only reads.
+/// Returns whether the server flags a command as read-only.
 fn only_reads(connection: &mut Connection, words: &[Vec<u8>]) -> bool {
     let Some(name) = words.first() else { return false };
     let question: [&[u8]; 3] = [b"COMMAND", b"INFO", name];

@@ -1,4 +1,4 @@
-//! Replies as text: for people as redis-cli shows them on a terminal, for programs as it writes them to a pipe, or as JSON.
+//! Formats replies as redis-cli does on a terminal, as it does for a pipe, or as JSON.
 
 use super::reply::Reply;
 use super::words::quote;
@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 /// Integers beyond this are inexact in JavaScript.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// How replies are written.
+/// The output format of replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// With types and quotes.
     Typed,
-    /// The bytes alone.
+    /// The raw bytes.
     Raw,
     /// One line of JSON for each reply.
     Json,
 }
 
-/// A reply as it is written, with the line end.
+/// Formats a reply, including the final line ending.
 pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: Form) -> Vec<u8> {
     let mut text = Vec::new();
     match form {
@@ -39,7 +39,7 @@ pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: Form) -> Vec<u8> {
     text
 }
 
-/// Whether the reply to a command is text for people, with line ends.
+/// Returns whether the reply to a command is human-readable text with its own line endings.
 fn is_page(words: &[Vec<u8>]) -> bool {
     let word = |at: usize| {
         words.get(at).map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default()
@@ -55,7 +55,7 @@ fn is_page(words: &[Vec<u8>]) -> bool {
     )
 }
 
-/// Text as it is, but for control characters.
+/// Appends text, escaping control characters and invalid UTF-8.
 fn plain(text: &[u8], to: &mut Vec<u8>) {
     let escape = |bytes: &[u8], to: &mut Vec<u8>| {
         bytes.iter().for_each(|byte| to.extend(format!("\\x{byte:02x}").bytes()));
@@ -74,7 +74,7 @@ fn plain(text: &[u8], to: &mut Vec<u8>) {
     }
 }
 
-/// `indent` stands before each line but the first.
+/// Appends a reply with types and quotes. `indent` precedes each line but the first.
 fn typed(reply: &Reply, indent: &str, to: &mut Vec<u8>) {
     match reply {
         Reply::Status(text) | Reply::Verbatim(text) => plain(text, to),
@@ -153,7 +153,7 @@ fn raw(reply: &Reply, to: &mut Vec<u8>) {
     }
 }
 
-/// As `POST /v1/ns/{namespace}/commands` has it.
+/// Converts a reply to the JSON format of `POST /v1/ns/{namespace}/commands`.
 fn json(reply: &Reply) -> Value {
     let text = |bytes: &[u8]| match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),

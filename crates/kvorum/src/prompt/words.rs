@@ -1,4 +1,4 @@
-//! Splits a line into words, with the quotes that redis-cli knows.
+//! Splits a line into words, with the quoting rules of redis-cli.
 
 /// The words of a line; `None`: a quote is not closed, or text follows it without a space.
 pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
@@ -46,7 +46,7 @@ pub(crate) fn commands(input: &[u8]) -> Vec<&[u8]> {
     commands
 }
 
-/// Adds what stands up to the closing quote to a word; answers what follows.
+/// Appends the text up to the closing quote to `word`, and returns the rest of the input.
 fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
     loop {
         rest = match rest {
@@ -82,7 +82,7 @@ fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [
     }
 }
 
-/// Appends bytes in quotes: what is not printable ASCII is escaped, so that it can't drive a terminal.
+/// Appends bytes in quotes. Anything but printable ASCII is escaped, so that it cannot control a terminal.
 pub(crate) fn quote(bytes: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
     for byte in bytes {

@@ -1,15 +1,15 @@
-//! How much memory this process may take at most: of what the machine has, and of the control groups that it runs in.
+//! Determines the memory limit of this process from the machine's memory and its control groups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Without a setting a node takes one part in so many of what is allowed.
+/// By default a node uses the memory limit divided by this.
 const SHARE: u64 = 4;
 
-/// It takes no less, however small the machine is, and so much where the system tells nothing.
+/// The minimum of the default, which also applies if the limit is unknown.
 const LEAST_BYTES: u64 = 256 << 20;
 
-/// Memory of a node whose settings don't say it, in whole MiB.
+/// Returns the default memory budget of a node, rounded down to whole MiB.
 pub(super) fn share_bytes() -> u64 {
     share_of(allowed_bytes(Path::new("/")))
 }
@@ -19,7 +19,8 @@ fn share_of(allowed_bytes: Option<u64>) -> u64 {
     (share >> 20 << 20).max(LEAST_BYTES)
 }
 
-/// The lowest limit that holds for this process; `None` where the system tells of none. `root` is the folder above `proc`.
+/// Returns the lowest limit that applies to this process; `None` if the system reports none. `root` is the
+/// directory that contains `proc`.
 fn allowed_bytes(root: &Path) -> Option<u64> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let mounts = fs::read_to_string(root.join("proc/self/mountinfo")).unwrap_or_default();
@@ -35,14 +36,15 @@ fn machine_bytes(root: &Path) -> Option<u64> {
 
 /// A mounted hierarchy of control groups that limits memory.
 struct Mount<'m> {
-    /// The group that the mount point shows.
+    /// The group at the root of the mount.
     top: &'m str,
     point: &'m str,
     is_unified: bool,
 }
 
 impl<'m> Mount<'m> {
-    /// Of a line of `mountinfo`: id, parent, device, top, mount point, options, `-`, type, source, options of the type.
+    /// Parses a line of `mountinfo`: id, parent, device, root, mount point, options, `-`, type, source, super
+    /// options.
     fn of(line: &'m str) -> Option<Mount<'m>> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
@@ -67,7 +69,8 @@ impl<'m> Mount<'m> {
             is_own.then_some(group)
         })?;
         let point = root.join(self.point.trim_start_matches('/'));
-        // A container may be shown its own group as the top, and be told its name outside.
+        // In a container, the root of the mount may be its own group, while the group still has its name on
+        // the host.
         let below = own.strip_prefix(self.top).unwrap_or_default().trim_start_matches('/');
         let file = if self.is_unified { "memory.max" } else { "memory.limit_in_bytes" };
         let group: PathBuf = point.join(below);

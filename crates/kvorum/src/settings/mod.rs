@@ -1,6 +1,6 @@
-//! Settings: one table drives the file, the environment, the flags and what `kvorum config --print` shows.
+//! Settings: one table drives the file, the environment, the flags and the output of `kvorum config --print`.
 //!
-//! Rising precedence: default, TOML file, `KVORUM_…`, flag.
+//! In increasing order of precedence: default, TOML file, `KVORUM_…`, flag.
 
 mod machine_memory;
 mod parse;
@@ -17,13 +17,13 @@ use kvorum_server::{AuditTarget, ConsoleAccess, LogLevel};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What goes before the name of a setting in the environment.
+/// The prefix of the environment variable of a setting.
 pub(crate) const ENVIRONMENT_PREFIX: &str = "KVORUM_";
 
 /// The variable (and flag `--config`) that names the settings file; not a setting itself.
 pub(crate) const CONFIG_VARIABLE: &str = "KVORUM_CONFIG";
 
-/// All that the program can be told. The table documents each.
+/// All settings of the program. The table documents each one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) data: PathBuf,
@@ -33,7 +33,7 @@ pub(crate) struct Settings {
     pub(crate) http: Option<String>,
     pub(crate) advertise: Option<String>,
     pub(crate) durability: Durability,
-    /// `None`: a share of what this machine allows, see [`Settings::memory_bytes`].
+    /// `None` for a share of the machine's memory; see [`Settings::memory_bytes`].
     pub(crate) memory: Option<u64>,
     pub(crate) max_value_bytes: Option<u64>,
     pub(crate) background_bytes_per_second: u64,
@@ -75,37 +75,38 @@ pub(crate) struct Settings {
     pub(crate) log_format: LogFormat,
 }
 
-/// One setting: its name in the file (in the environment `KVORUM_` and upper case, as a flag with dashes).
+/// The definition of one setting. Its environment variable is its name in upper case after `KVORUM_`, and its
+/// flag is its name with dashes.
 pub(crate) struct Setting {
     /// Name in the file.
     pub(crate) name: &'static str,
-    /// What stands for its value in help texts.
+    /// The placeholder for the value in help texts.
     pub(crate) value: &'static str,
     /// The default, as it would be written.
     pub(crate) default: &'static str,
-    /// What it does, for help and the printed file.
+    /// The description, for `--help` and the printed file.
     pub(crate) help: &'static str,
-    /// Takes a value as written; the error says what would be right.
+    /// Parses and stores a value. The error describes the expected form.
     pub(crate) set: fn(&mut Settings, &str) -> Result<(), String>,
     /// The value as it would be written.
     pub(crate) get: fn(&Settings) -> String,
-    /// Whether TOML writes it in quotes.
+    /// Whether the value is quoted in TOML.
     pub(crate) quoted: bool,
 }
 
 impl Setting {
-    /// Its name as a flag, without the dashes before it.
+    /// Returns the name of the flag, without the leading dashes.
     pub(crate) fn flag(&self) -> String {
         self.name.replace('_', "-")
     }
 
-    /// Its name in the environment.
+    /// Returns the name of the environment variable.
     pub(crate) fn variable(&self) -> String {
         format!("{ENVIRONMENT_PREFIX}{}", self.name.to_uppercase())
     }
 }
 
-/// Why the settings can't be used: where the value stands, what is wrong, what would be right.
+/// An invalid setting: where the value comes from, what is wrong with it, and what is expected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub(crate) struct SettingsError {
@@ -119,7 +120,7 @@ impl SettingsError {
     }
 }
 
-/// Where values come from, besides the defaults.
+/// The sources of settings, other than the defaults.
 #[derive(Default)]
 pub(crate) struct Sources {
     /// The settings file, if one is named.
@@ -188,12 +189,13 @@ impl Settings {
         settings
     }
 
-    /// Memory of the process: as it is set, or a quarter of what the machine and its control groups allow.
+    /// Returns the memory budget of the process: the setting, or else a quarter of what the machine and its
+    /// control groups allow.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory.unwrap_or_else(machine_memory::share_bytes)
     }
 
-    /// Reads all sources, in rising precedence.
+    /// Reads all sources, in increasing order of precedence.
     pub(crate) fn load(sources: &Sources) -> Result<Settings, SettingsError> {
         let mut settings = Settings::defaults();
         if let Some(file) = &sources.file {
@@ -261,7 +263,7 @@ impl Settings {
             .map_err(|right| SettingsError::new(place, format!("{value:?} is not {right}")))
     }
 
-    /// The whole as a documented TOML file.
+    /// Formats all settings as a documented TOML file.
     pub(crate) fn print(&self) -> String {
         let mut text = String::from(
             "# Kvorum's settings. Each can also be given in the environment (KVORUM_ and the name in upper case) or as a flag\n\
@@ -294,7 +296,7 @@ fn by_name(name: &str) -> Option<&'static Setting> {
     TABLE.iter().find(|setting| setting.name == name)
 }
 
-/// ", did you mean …?" for the nearest name, if one is near.
+/// Returns ", did you mean …?" with the most similar name, if one is similar enough.
 fn hint(odd: &str, name: impl Fn(&Setting) -> String) -> String {
     let near = TABLE.iter().map(name).map(|name| (strsim::jaro_winkler(odd, &name), name));
     match near.max_by(|a, b| a.0.total_cmp(&b.0)) {

@@ -1,4 +1,4 @@
-//! Values as people write them: sizes, addresses, yes and no, durability classes.
+//! Parses and formats the values of settings: sizes, addresses, booleans and durability classes.
 
 use crate::address::split;
 use kvorum_node::Durability;
@@ -17,7 +17,7 @@ const UNITS: &[(&str, u64)] = &[
     ("", 1),
 ];
 
-/// A size in bytes: `256MiB`, `1 GB`, `1048576`.
+/// Parses a size in bytes: `256MiB`, `1 GB`, `1048576`.
 pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let text = text.trim().to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -28,7 +28,7 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| String::from("a size such as 256MiB or 1GB"))
 }
 
-/// A size as one would write it.
+/// Formats a size in the largest binary unit that represents it exactly.
 pub(crate) fn show_bytes(bytes: u64) -> String {
     for (name, factor) in [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)] {
         if bytes >= factor && bytes.is_multiple_of(factor) {
@@ -38,7 +38,7 @@ pub(crate) fn show_bytes(bytes: u64) -> String {
     bytes.to_string()
 }
 
-/// A size of at least `least`.
+/// Parses a size of at least `least`.
 pub(super) fn bytes_from(text: &str, least: u64) -> Result<u64, String> {
     let size = bytes(text)?;
     if size < least {
@@ -47,7 +47,7 @@ pub(super) fn bytes_from(text: &str, least: u64) -> Result<u64, String> {
     Ok(size)
 }
 
-/// `yes` or `no`.
+/// Parses `yes` or `no`.
 pub(super) fn yes_no(text: &str) -> Result<bool, String> {
     match text {
         "yes" | "true" | "on" => Ok(true),
@@ -56,12 +56,12 @@ pub(super) fn yes_no(text: &str) -> Result<bool, String> {
     }
 }
 
-/// `yes` or `no`.
+/// Formats a boolean as `yes` or `no`.
 pub(super) fn show_yes_no(value: bool) -> String {
     String::from(if value { "yes" } else { "no" })
 }
 
-/// `required` or `optional`.
+/// Parses `required` or `optional`.
 pub(super) fn required(text: &str) -> Result<bool, String> {
     match text {
         "required" => Ok(true),
@@ -70,14 +70,13 @@ pub(super) fn required(text: &str) -> Result<bool, String> {
     }
 }
 
-/// `required` or `optional`; nothing if it was left open.
+/// Formats `required` or `optional`; empty if the setting is unset.
 pub(super) fn show_required(value: Option<bool>) -> String {
     let word = value.map(|value| if value { "required" } else { "optional" });
     word.unwrap_or_default().to_owned()
 }
 
-/// `host:port`, where the host may be a name of this machine. Before it may stand a scheme, by which
-/// subcommands know whether to use TLS.
+/// Parses `host:port`, where the host may be a name. An optional scheme tells subcommands whether to use TLS.
 pub(super) fn address(text: &str) -> Result<String, String> {
     match split(text).1.to_socket_addrs().ok().and_then(|mut found| found.next()) {
         Some(_) => Ok(text.to_owned()),
@@ -87,7 +86,7 @@ pub(super) fn address(text: &str) -> Result<String, String> {
     }
 }
 
-/// A name or an address, without a port.
+/// Parses a host name or IP address without a port.
 pub(super) fn host(text: &str) -> Result<String, String> {
     let fits = !text.contains(':') || text.parse::<std::net::Ipv6Addr>().is_ok();
     if fits && !text.contains(char::is_whitespace) && text.len() <= 253 {
@@ -96,7 +95,7 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     Err(String::from("a name or an address without a port, such as 10.0.0.7 or db1.internal"))
 }
 
-/// The name of a node.
+/// Parses the name of a node.
 pub(super) fn node_name(text: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':');
     if (1..=64).contains(&text.len()) && text.bytes().all(plain) {
@@ -105,7 +104,8 @@ pub(super) fn node_name(text: &str) -> Result<String, String> {
     Err(String::from("a name of 1 to 64 letters, digits, `.`, `-`, `_`, `:`"))
 }
 
-/// Names and addresses of nodes. The addresses are resolved when they are used: not all nodes need to be there yet.
+/// Parses the names and addresses of nodes. The addresses are resolved only when used, because some nodes may
+/// not exist yet.
 pub(super) fn peers(text: &str) -> Result<Vec<(String, String)>, String> {
     let form =
         || String::from("a list as n1=10.0.0.1:7379,n2=10.0.0.2:7379, each name and each address once");
@@ -122,13 +122,13 @@ pub(super) fn peers(text: &str) -> Result<Vec<(String, String)>, String> {
     Ok(peers)
 }
 
-/// A whole number between two bounds, both included.
+/// Parses an integer between two inclusive bounds.
 pub(super) fn count(text: &str, least: usize, most: usize) -> Result<usize, String> {
     let number = text.parse().ok().filter(|number| (least..=most).contains(number));
     number.ok_or_else(|| format!("a whole number from {least} to {most}"))
 }
 
-/// A durability class.
+/// Parses a durability class.
 pub(super) fn durability(text: &str) -> Result<Durability, String> {
     match text {
         "synced" => Ok(Durability::Synced),
@@ -138,7 +138,7 @@ pub(super) fn durability(text: &str) -> Result<Durability, String> {
     }
 }
 
-/// A durability class as it is written.
+/// Formats a durability class.
 pub(super) fn show_durability(durability: Durability) -> String {
     String::from(match durability {
         Durability::Synced => "synced",

@@ -1,6 +1,7 @@
-//! The variables by which Kubernetes tells every container about a Service. Those of one named `kvorum`, or `kvorum-` and more, begin as settings do.
+//! Recognizes the environment variables that Kubernetes sets in every container for each Service. For a
+//! Service named `kvorum` or `kvorum-…`, they have the same prefix as settings.
 
-/// Whether a variable tells about a Service.
+/// Returns whether a variable describes a Kubernetes Service.
 ///
 /// ```text
 /// KVORUM_SERVICE_HOST=10.0.0.11        KVORUM_PORT=tcp://10.0.0.11:6379

@@ -1,4 +1,4 @@
-//! Every setting, once.
+//! The single definition of every setting.
 
 use super::Setting;
 use super::parse::{

@@ -81,7 +81,8 @@ fn bad_values_say_where_they_stand_and_what_would_be_right() {
     assert!(text.starts_with("/no/such/file.toml: cannot be read: "), "{text}");
 }
 
-// Kubernetes tells every container about the Services of its namespace: a node beside one named `kvorum` did not start.
+// Regression test: Kubernetes sets variables for all Services of a namespace, and a node next to one named
+// `kvorum` did not start.
 #[test]
 fn what_kubernetes_says_of_a_service_is_no_setting() {
     let variables = [
@@ -108,7 +109,7 @@ environment, and that over the file. For `max_clients` they are `max_clients = 5
 | --- | --- | --- | --- |
 ";
 
-/// `docs/configuration.md`.
+/// Generates `docs/configuration.md`.
 fn page() -> String {
     let cell = |text: &str| text.replace('\n', " ").replace('|', "\\|");
     let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", cell(text)) };

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::mpsc;
 
-/// The program with a subcommand and nothing from the environment.
+/// Returns a command that runs a subcommand without any settings from the environment.
 fn kvorum(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     for (name, _) in std::env::vars_os() {
@@ -52,7 +52,7 @@ fn fill(node: &Node, keys: u32) {
     }
 }
 
-/// Short ones, and ones that stand in blob files.
+/// Returns the value of a key. Most are short, and some are large enough for blob files.
 fn value(key: u32) -> String {
     format!("{key}:{}", "x".repeat(if key.is_multiple_of(10) { 20_000 } else { 50 }))
 }
@@ -70,7 +70,7 @@ fn info(client: &mut Client, section: &str, field: &str) -> String {
     line.unwrap_or_else(|| panic!("no {field} in {text}"))
 }
 
-/// All files below a folder, without what the process holds.
+/// Returns the paths of all files below a directory, sorted.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).expect("a folder") {
@@ -95,7 +95,7 @@ fn flip(path: &Path, at: usize) {
     std::fs::write(path, bytes).expect("a file");
 }
 
-/// `kvorum check` failed on a checkpoint that was never opened, because that has no log yet.
+/// Regression test: `kvorum check` failed on a checkpoint that was never opened, because it has no log yet.
 #[test]
 fn what_was_acknowledged_before_a_backup_under_load_is_in_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -135,7 +135,7 @@ fn what_was_acknowledged_before_a_backup_under_load_is_in_it() {
     assert!(error.contains("belongs to a backup"), "{error}");
     succeeded(&restore(&target, &again));
     succeeded(&check(&again));
-    // Both serve at once: they are two stores.
+    // Both can serve at the same time, because they are separate stores.
     let restored = Node::start(&again, &[]);
     let mut client = restored.connect();
     assert_filled(&mut client, 100);
@@ -170,7 +170,8 @@ fn a_target_or_folder_that_holds_something_is_refused() {
     assert_eq!(names(folder.path()), ["backup", "data", "full"]);
 }
 
-/// These were taken for relative paths: success was reported, and directories named `s3:` and `-` appeared.
+/// Regression test: these were treated as relative paths. Success was reported, and directories named `s3:`
+/// and `-` appeared.
 #[test]
 fn a_url_or_a_pipe_is_refused_as_target() {
     let folder = tempfile::tempdir().unwrap();
@@ -193,7 +194,7 @@ pub(crate) fn last_backup(node: &Node) -> Option<String> {
     metrics.lines().find_map(value)
 }
 
-/// Only `BGSAVE` set the metric, so the alert never fired for `kvorum backup`.
+/// Regression test: only `BGSAVE` set the metric, so the alert never fired for `kvorum backup`.
 #[test]
 fn the_time_of_the_last_backup_is_a_metric_also_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
@@ -245,7 +246,7 @@ fn a_second_backup_into_the_same_folder_brings_only_what_is_new() {
     succeeded(&check(&target));
 }
 
-/// It was served as an empty database.
+/// Regression test: an interrupted restore was served as an empty database.
 #[test]
 fn a_restore_that_was_killed_is_refused_until_it_is_done_again() {
     let folder = tempfile::tempdir().unwrap();
@@ -253,7 +254,7 @@ fn a_restore_that_was_killed_is_refused_until_it_is_done_again() {
     let node = Node::start(&folder.path().join("data"), &[]);
     fill(&node, 20);
     succeeded(&backup(&node, &target, &[]));
-    // What it leaves before and while the store is moved into its place.
+    // The leftovers of a restore that is killed before, or while, the store is moved into place.
     for left in ["restore.tmp/copy/tables", "tables"] {
         std::fs::create_dir_all(data.join(left)).unwrap();
         for refusal in [refused(&run(&mut command(&data, &[]))), refused(&check(&data))] {
@@ -289,7 +290,7 @@ fn foreign_pages_take_no_backup() {
     assert_eq!(http(node.http, "GET /v1/backup", &[], b"").status, 405);
 }
 
-/// Answers one request with what a node sent, cut or changed.
+/// Starts a server that replies to one request with `answer`, a truncated or altered response of a node.
 fn play(answer: Vec<u8>) -> (std::net::SocketAddr, std::thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a connection");
     let address = listener.local_addr().expect("a connection");
@@ -301,7 +302,7 @@ fn play(answer: Vec<u8>) -> (std::net::SocketAddr, std::thread::JoinHandle<()>) 
             stream.read_exact(&mut byte).expect("a connection");
             head.extend(byte);
         }
-        // The client may have heard enough before the end.
+        // The client may disconnect before the end.
         let _ = stream.write_all(&answer);
     });
     (address, thread)
@@ -320,7 +321,7 @@ fn a_broken_transfer_leaves_nothing() {
     let mut flipped = whole.raw.clone();
     flipped[length - 100] ^= 1;
     let cut = |at: usize| whole.raw[..at].to_vec();
-    // The last two: cut by something that puts the length right.
+    // The last two are truncated by an intermediary that corrects the length.
     let cases = [
         (cut(300), length),
         (cut(length / 2), length),
@@ -381,7 +382,8 @@ fn check_tells_of_damage_and_salvages_the_rest() {
     let node = Node::start(&data, &[]);
     fill(&node, 200);
     assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
-    // The next life's checkpoint frees the log of this one: what a table loses is lost.
+    // A checkpoint after a restart releases the log of this run, so data lost from a table cannot be
+    // recovered from it.
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
     let node = Node::start(&data, &[]);
@@ -395,11 +397,11 @@ fn check_tells_of_damage_and_salvages_the_rest() {
     let text = succeeded(&check(&data));
     assert!(text.contains("no damage"), "{text}");
     let tables = files(&data.join("tables"));
-    // The node's own state may fill the largest table of all.
+    // The largest table may contain only the node's own state.
     let has_keys = |path: &&PathBuf| std::fs::read(path).unwrap().windows(4).any(|bytes| bytes == b"key:");
     let tables = tables.iter().filter(has_keys);
     let largest = tables.max_by_key(|path| std::fs::metadata(path).unwrap().len()).unwrap();
-    // The checkpoint's files are the same ones.
+    // The checkpoint shares its files with the store.
     std::fs::remove_dir_all(data.join("checkpoints")).unwrap();
     flip(largest, 30);
     let output = check(&data);
@@ -476,7 +478,7 @@ fn bgsave_keeps_the_last_checkpoint() {
     let seconds = checkpoints[0].parse::<i64>().unwrap() / 1000;
     assert_eq!(last, Reply::Integer(seconds));
     node.kill();
-    // What a process that was killed in the middle leaves.
+    // The leftovers of a process that was killed midway.
     std::fs::create_dir_all(data.join("backup.tmp/0/files")).unwrap();
     std::fs::create_dir_all(data.join("checkpoints/123.tmp/files")).unwrap();
     std::fs::write(data.join("checkpoints/123.tmp/files/FORMAT"), b"").unwrap();

@@ -1,4 +1,4 @@
-//! An authority, the certificates that it signs, and clients that trust it.
+//! A certificate authority for tests, the certificates that it signs, and clients that trust it.
 
 use crate::process::Client;
 use rcgen::{
@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-/// An authority with its folder, in which its certificate is `authority.pem`.
+/// A certificate authority and its directory, which holds its certificate as `authority.pem`.
 pub(crate) struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -34,7 +34,7 @@ impl Authority {
     pub(crate) fn new(dir: &Path) -> Authority {
         std::fs::create_dir_all(dir).expect("a folder");
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
-        // OpenSSL takes a certificate for its own issuer if both have the same name.
+        // OpenSSL treats a certificate as self-signed if it has the same name as its issuer.
         params.distinguished_name.push(DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -44,13 +44,13 @@ impl Authority {
         Authority { dir: dir.to_owned(), issuer: Issuer::new(params, key) }
     }
 
-    /// Its certificate.
+    /// Returns the path of the authority's certificate.
     pub(crate) fn file(&self) -> PathBuf {
         self.dir.join("authority.pem")
     }
 
-    /// Signs a certificate for 127.0.0.1, `name`, `name.users` and `spiffe://users/name` that expires at the end of a year. The files are replaced
-    /// in one step each.
+    /// Signs a certificate for 127.0.0.1, `name`, `name.users` and `spiffe://users/name` that expires at the
+    /// end of `year`. Each file is replaced atomically.
     pub(crate) fn sign(&self, name: &str, year: i32) -> Signed {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
         params.distinguished_name.push(DnType::CommonName, name);

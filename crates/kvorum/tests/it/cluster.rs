@@ -1,4 +1,4 @@
-//! Three processes that form a cluster: any node takes any command, and killed ones lose nothing.
+//! Clusters of three processes: any node accepts any command, and killing nodes loses nothing.
 
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::mpsc;
 use tempfile::TempDir;
 
-/// Acknowledged writes between two acts of the test.
+/// The number of acknowledged writes between two steps of the test.
 const WRITES: usize = 300;
 
 pub(crate) struct Cluster {
     dir: TempDir,
     pub(crate) peers: Vec<SocketAddr>,
-    /// Of every node alike.
+    /// The flags passed to every node.
     flags: Vec<String>,
 }
 
@@ -48,13 +48,13 @@ impl Cluster {
         self.start_with(number, &["--peers", &self.list()])
     }
 
-    /// All nodes, as each of them is told of them.
+    /// Returns the value of `--peers`.
     pub(crate) fn list(&self) -> String {
         let named = |(number, peer): (usize, &SocketAddr)| format!("n{number}={peer}");
         self.peers.iter().enumerate().map(named).collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a node whose store is new, through another one.
+    /// Starts a node with a new store, which joins through another node.
     pub(crate) fn join(&self, number: usize, through: usize) -> Node {
         self.start_with(number, &["--join", &self.peers[through].to_string()])
     }
@@ -76,7 +76,7 @@ impl Cluster {
     }
 }
 
-/// Repeats a command until it is not refused: a node waits for a leader by itself, but not for ever.
+/// Retries a command until it is not refused. A node waits for a leader by itself, but not indefinitely.
 pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
     loop {
         match client.call(words) {
@@ -86,12 +86,13 @@ pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
     }
 }
 
-/// Whether the command was surely not executed, for want of a leader.
+/// Returns whether an error means that the command was definitely not executed, for lack of a leader.
 fn refused(text: &str) -> bool {
     ["CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY"].iter().any(|code| text.starts_with(code))
 }
 
-/// Writes keys that are written once, and tells of each acknowledged one. Outcomes that are not known are no acknowledgement.
+/// Writes each key once, and sends the number of every acknowledged one. An unknown outcome is not an
+/// acknowledgement.
 fn write(address: SocketAddr, from: usize, stop: &AtomicBool, acknowledged: &mpsc::Sender<usize>) {
     let mut client = Client::connect(address);
     for number in (from..).step_by(2) {
@@ -127,7 +128,7 @@ fn every_node_may_be_killed_under_load_and_nothing_is_lost() {
         std::thread::scope(|scope| {
             for (at, address) in others.iter().enumerate() {
                 let (sender, stop) = (sender.clone(), &stop);
-                // Keys of one round and writer are those of no other.
+                // Each round and writer has its own keys.
                 scope.spawn(move || write(*address, victim * 1_000_000 + at, stop, &sender));
             }
             acknowledged.extend(written.iter().take(WRITES));
@@ -158,8 +159,8 @@ fn a_cluster_that_lost_its_power_has_everything_acknowledged() {
     }
 }
 
-/// The survivor reported `cluster_state:ok` and healthy masters, because only a majority can record in the map
-/// that nodes are down.
+/// Regression test: the survivor reported `cluster_state:ok` and healthy masters, because only a majority can
+/// record in the map that nodes are down.
 #[test]
 fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
     let flags = ["--resp-cluster", "127.0.0.1:0"].map(str::to_owned).to_vec();
@@ -189,7 +190,7 @@ fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
     wait_for(["INFO", "cluster"], "kvorum_ready:0", 1);
 }
 
-/// Writes all of the test's keys, and leaves when each of them is acknowledged.
+/// Writes all of the test's keys, and returns once each is acknowledged.
 pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
     let mut client = Client::connect(address);
     let mut write = |number: usize| loop {
@@ -203,7 +204,7 @@ pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
     (0..WRITES).collect()
 }
 
-/// A backup held what the node keeps that was asked, which may be a part of everything.
+/// Regression test: a backup held only the data of the node that was asked, which may be a subset.
 #[test]
 fn a_backup_of_a_cluster_is_whole_whichever_node_is_asked() {
     let cluster = Cluster::new(3);
@@ -277,7 +278,8 @@ fn a_partial_backup_without_any_shard_restores() {
     assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
 }
 
-/// Waits until a node sees all shards led, with three nodes for members and none on its way to be one. A store that has left is no node.
+/// Waits until a node sees every shard with a leader, three members and no learner. Stores that have left do
+/// not count as members.
 fn wait_whole(node: &Node) {
     let is_whole = |nodes: &[serde_json::Value], shard: &serde_json::Value| {
         let is_node = |name: &&serde_json::Value| nodes.iter().any(|node| node["name"] == **name);
@@ -318,9 +320,9 @@ fn nodes_that_know_each_other_by_certificates_form_a_cluster() {
     nodes.iter().for_each(|node| check(&mut node.connect(), &acknowledged));
 }
 
-/// A node with the wrong secret or certificate said only that it waits for an answer, and logged
-/// the reason at level `debug`. Refused nodes often saw just a closed connection, and nodes with
-/// certificates warned that anyone could read everything.
+/// Regression test: a node with the wrong secret or certificate reported only that it was waiting for a
+/// reply, and logged the reason at level `debug`. Refused nodes often saw just a closed connection, and nodes
+/// with certificates warned that anyone could read everything.
 #[test]
 fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let mut cluster = Cluster::new(2);
@@ -330,7 +332,7 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
         dir
     };
     let (ours, theirs) = (certificates(&folder("ours")), certificates(&folder("theirs")));
-    // Shows a certificate of another authority, and knows ours all the same.
+    // This node presents a certificate of another authority, but trusts ours.
     let mut half = theirs.clone();
     half[5].clone_from(&ours[5]);
     cluster.flags = ours;
@@ -363,7 +365,7 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     assert_eq!(patiently(&mut inside.connect(), &["SET", "k", "v"]), Reply::ok());
 }
 
-/// An authority and a certificate that it signed for 127.0.0.1; answers the flags that name them.
+/// Creates an authority and a certificate signed by it for 127.0.0.1. Returns the flags that name them.
 fn certificates(dir: &Path) -> Vec<String> {
     let mut authority = CertificateParams::new(Vec::new()).expect("parameters");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,5 @@
-//! Both doors of a real process: order under pipelining, transactions, entities, JSON, and what a restart keeps.
+//! RESP and HTTP against a real process: order under pipelining, transactions, entities, JSON, and
+//! persistence across a restart.
 
 use crate::process::{Node, Reply, encode, http};
 

@@ -1,4 +1,4 @@
-//! The folder of a node: who may read it, and what is told and saved when part of it is gone.
+//! A node's data directory: its permissions, and what is reported and salvaged when part of it is missing.
 
 use crate::process::{Node, Reply, command, run};
 use std::fs::Permissions;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-/// Every file and folder in `dir` that others than its user may use in any way.
+/// Returns every file and directory in `dir` that grants any permission to other users.
 fn open_to_others(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).expect("a folder") {
@@ -22,12 +22,13 @@ fn open_to_others(dir: &Path) -> Vec<String> {
     found
 }
 
-/// Data folders were made with the permissions that the umask left: readable by every local user.
+/// Regression test: data directories were created according to the umask, and were readable by every local
+/// user.
 #[test]
 fn a_nodes_files_are_for_its_user_alone_under_any_umask() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (data, log) = (folder.path().join("data"), folder.path().join("log"));
-    // As by `mkdir`, and for the node: it has nothing to warn of.
+    // An empty directory as `mkdir` creates it for the node, which is no reason for a warning.
     std::fs::create_dir(&data).expect("a folder");
     std::fs::set_permissions(&data, Permissions::from_mode(0o755)).expect("its owner may");
     let plain = command(&data, &["--wal-dir", log.to_str().expect("a path in UTF-8")]);
@@ -45,7 +46,8 @@ fn a_nodes_files_are_for_its_user_alone_under_any_umask() {
     said.wait_for(&["chmod -R go= ", data.to_str().expect("a path in UTF-8")]);
 }
 
-/// `check` said that there was no damage where a node did not start, and `--salvage` then left an empty store and exit status 0.
+/// Regression test: `check` reported no damage although the node did not start, and `--salvage` then left an
+/// empty store and exited with status 0.
 #[test]
 fn a_folder_without_current_is_refused_checked_and_saved_alike() {
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -4,20 +4,20 @@ use crate::process::{Client, Node, Reply, command};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// A node without a terminal, wherever the tests run.
+/// Starts a node without a terminal, wherever the tests run.
 fn start(data: &Path, settings: &Path) -> Node {
     let mut command = command(data, &["--config"]);
     Node::spawn(command.arg(settings).stderr(Stdio::null()))
 }
 
-/// In one step: a signal before may still have the node read the file.
+/// Replaces a file atomically, because an earlier signal may still make the node read it.
 fn replace(file: &Path, text: &str) {
     let new = file.with_extension("new");
     std::fs::write(&new, text).expect("a file");
     std::fs::rename(&new, file).expect("a new name");
 }
 
-// The signal ended the process in the middle of what it was doing.
+// Regression test: the signal killed the process in the middle of its work.
 #[test]
 fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     let folder = tempfile::tempdir().unwrap();
@@ -33,7 +33,7 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
         while client.call(&["CONFIG", "GET", "timeout"]) != wanted {}
     };
     read_again("timeout = 1000\nmax_clients = 50\n", "1000");
-    // What can't be used changes nothing; the next signal finds the process alive.
+    // An invalid file changes nothing, and the process is still alive for the next signal.
     replace(&file, "timeout = \"soon\"\n");
     node.signal("HUP");
     read_again("timeout = 2000\nmax_clients = 50\nrequirepass = \"secret\"\n", "2000");
@@ -47,7 +47,8 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     assert_eq!(node.wait().0, Some(0));
 }
 
-/// At a terminal the signal ended the server, whatever process sent it. When the terminal is closed, it still does.
+/// Regression test: at a terminal the signal stopped the server, whichever process sent it. Closing the
+/// terminal must still stop it.
 #[test]
 fn a_server_at_a_terminal_ends_with_it_and_not_before() {
     let folder = tempfile::tempdir().unwrap();
@@ -56,7 +57,7 @@ fn a_server_at_a_terminal_ends_with_it_and_not_before() {
     let program = command(&folder.path().join("data"), &["--config", file.to_str().unwrap()]);
     let words: Vec<_> = [program.get_program()].into_iter().chain(program.get_args()).collect();
     let line = words.iter().map(|word| format!("'{}'", word.to_str().unwrap())).collect::<Vec<_>>().join(" ");
-    // Gives it a terminal, and is there wherever there is a shell, or nearly so.
+    // `script` provides a terminal, and is installed almost everywhere.
     if Command::new("script").arg("--version").output().is_err() {
         return;
     }
@@ -75,7 +76,7 @@ fn a_server_at_a_terminal_ends_with_it_and_not_before() {
     assert!(client.read().is_err(), "the server has ended");
 }
 
-// Clients took all files that the process may have open, and the store could write no more.
+// Regression test: clients used up all file descriptors, and the store could no longer write.
 #[test]
 fn clients_leave_files_for_the_store() {
     let folder = tempfile::tempdir().unwrap();
@@ -106,7 +107,7 @@ fn clients_leave_files_for_the_store() {
             served.then_some(client)
         })
         .collect();
-    // On the same machine there are 16 places more.
+    // Local clients get 16 extra connections.
     assert_eq!(refused, 300 - 95 - 16);
     assert_eq!(first.call(&["SET", "k", "v"]), Reply::ok());
 }
@@ -151,7 +152,7 @@ fn changed_settings_are_written_into_the_file() {
     let mut client = node.connect();
     assert_eq!(client.call(&["CONFIG", "SET", "timeout", "77", "requirepass", "secret"]), Reply::ok());
     assert_eq!(client.call(&["CONFIG", "REWRITE"]), Reply::ok());
-    // The level of the log is that of a flag.
+    // The log level comes from a flag.
     let wanted = "# mine\ntimeout = 77\nlog = \"error\"\nrequirepass = \"secret\"\n";
     assert_eq!(std::fs::read_to_string(&file).unwrap(), wanted);
 }

@@ -1,4 +1,5 @@
-//! What a node says of itself is what it serves: readiness, `cluster status`, the log; and a log that can't be written harms nothing.
+//! A node's reported state matches what it serves, in readiness, `cluster status` and the log. An unwritable
+//! log does no harm.
 
 use crate::cluster::Cluster;
 use crate::process::{Node, Reply, command_that_logs};
@@ -6,7 +7,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// `kvorum cluster …` through a node: whether it succeeded, and all that it printed.
+/// Runs `kvorum cluster …` against a node. Returns whether it succeeded, and its output.
 fn cluster_command(node: &Node, words: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     let done = command.arg("cluster").args(words).args(["--http", &node.http.to_string()]).output();
@@ -21,7 +22,7 @@ fn status(node: &Node) -> String {
     text
 }
 
-/// Waits until the status of a cluster, as a node tells it, is as a test wants it.
+/// Waits until the cluster status reported by a node contains `what`.
 fn wait_for(node: &Node, what: &str) -> String {
     loop {
         let text = status(node);
@@ -46,7 +47,7 @@ impl Nodes {
         self.cluster.data(number).with_extension("log")
     }
 
-    /// Starts the next node. Its log is a file.
+    /// Starts the next node, which logs to a file.
     fn start(&mut self) -> &Node {
         let number = self.running.len();
         let (name, list) = (format!("n{number}"), self.cluster.list());
@@ -62,7 +63,8 @@ impl Nodes {
     }
 }
 
-/// The whole life of a cluster: nodes that wait for others, all well, one dead, two dead. Each of these was `ready`, `up` and `led` once.
+/// Follows a cluster through all states: waiting for peers, healthy, one node dead, two dead. Regression
+/// test: each of these was reported as `ready`, `up` and `led`.
 #[test]
 fn a_node_is_ready_only_while_it_serves() {
     let mut nodes = Nodes { cluster: Cluster::new(3), running: Vec::new() };
@@ -99,7 +101,7 @@ fn a_node_is_ready_only_while_it_serves() {
     let (good, drained) = cluster_command(&nodes.running[0], &["drain", "n2"]);
     assert!(good && drained.contains("n2 is down, and leads nothing"), "{drained}");
 
-    // The leader of the control plane told of the dead node 27 times a second.
+    // Regression test: the control plane's leader logged the dead node 27 times a second.
     let logged = nodes.logged(0);
     let lines: Vec<&str> = logged.lines().skip(lines_before).collect();
     assert!(lines.len() <= 10 && lines.iter().any(|line| line.contains("n2")), "{lines:#?}");
@@ -120,7 +122,7 @@ fn a_standalone_node_has_a_status() {
     assert_eq!(status(&node), "a standalone node, which serves reads and writes\n");
 }
 
-/// Both were nodes of the cluster, and what was meant for one reached the other.
+/// Regression test: both became nodes of the cluster, and messages for one reached the other.
 #[test]
 fn an_address_that_another_node_has_is_refused() {
     let cluster = Cluster::new(1);
@@ -134,7 +136,8 @@ fn an_address_that_another_node_has_is_refused() {
     assert_eq!(readiness(&second).0, 503);
 }
 
-/// Standard error that can't be written killed the thread that logged, and with it writes and the end of the program.
+/// Regression test: an unwritable standard error killed the thread that logged, which broke writes and
+/// shutdown.
 #[test]
 fn a_log_without_a_reader_harms_nothing() {
     let folder = tempfile::tempdir().unwrap();

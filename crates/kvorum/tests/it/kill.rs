@@ -1,4 +1,4 @@
-//! `kill -9` under pipelined load, again and again: every acknowledged write is there after the restart.
+//! Repeats `kill -9` under pipelined load, and checks that every acknowledged write survives the restart.
 
 use crate::process::{Client, Node, Reply, encode};
 use std::path::Path;
@@ -7,10 +7,10 @@ use std::sync::mpsc;
 const LIVES: u64 = 3;
 const WRITERS: u64 = 4;
 const PIPELINE: u64 = 16;
-/// Acknowledgements (of all writers) after which a life ends.
+/// The number of acknowledgements, over all writers, after which the process is killed.
 const ACKNOWLEDGED_PER_LIFE: u64 = 2_000;
 
-/// What one writer knows: the last round that was acknowledged, and the last that was sent.
+/// The progress of one writer: the last round that was acknowledged, and the last that was sent.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     acknowledged: u64,
@@ -55,7 +55,7 @@ fn kill_in_a_loop(durability: &str) {
     assert_clean(folder.path());
 }
 
-/// Writes rounds of a pipeline — a counter and a key of its own for each round — until the connection ends.
+/// Writes pipelined rounds, each with a counter and a key of its own, until the connection ends.
 fn write_until_cut(
     mut client: Client,
     writer: u64,
@@ -80,7 +80,8 @@ fn write_until_cut(
                 (Ok(first), Ok(second)) => {
                     assert_eq!((first, second), (Reply::ok(), Reply::ok()));
                     progress.acknowledged = round;
-                    // The receiver stops listening when it has heard enough; the rest still counts.
+                    // The receiver stops listening once it has enough acknowledgements, but later ones still
+                    // count.
                     let _ = acknowledge.send(());
                 }
                 _ => return progress,
@@ -112,7 +113,7 @@ fn check(node: &Node, progress: &mut [Progress], life: u64) {
                 "life {life}: row {round} of writer {writer}"
             );
         }
-        // What was sent beyond may be lost; the next rounds begin after what is there.
+        // Unacknowledged rounds may be lost, so continue after the last round that is present.
         *progress = Progress { acknowledged: last, sent: last };
     }
 }

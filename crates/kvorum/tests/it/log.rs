@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStderr, Command, Stdio};
 
-/// A node that logs in JSON: each line of its standard error.
+/// A node that logs in JSON, and a reader of its standard error.
 struct Logging {
     child: Child,
     lines: BufReader<ChildStderr>,
@@ -31,7 +31,7 @@ impl Logging {
         entry
     }
 
-    /// Reads on to an event.
+    /// Reads lines until the given event appears.
     fn until(&mut self, event: &str) -> Value {
         loop {
             let entry = self.next();
@@ -41,7 +41,7 @@ impl Logging {
         }
     }
 
-    /// A client, by the addresses that `ready` tells.
+    /// Connects to the address in the `ready` event.
     fn connect(&mut self) -> Client {
         let ready = self.until("ready");
         let facts = ready["msg"].as_str().expect("text");
@@ -63,7 +63,7 @@ fn all_that_a_node_says_is_json_if_that_is_wanted() {
     let program = || command_that_logs("info", folder.path(), &[]);
     let mut node = Logging::start(&mut program());
     let mut client = node.connect();
-    // An audit line is JSON in JSON. The name would like to end the outer one.
+    // An audit line is JSON nested in JSON. This name tries to terminate the outer object.
     let name = r#"a"},{"event":"forged"#;
     assert_eq!(client.call(&["ACL", "SETUSER", name, "on", "nopass"]), Reply::ok());
     loop {
@@ -79,7 +79,7 @@ fn all_that_a_node_says_is_json_if_that_is_wanted() {
     std::io::Read::read_to_string(&mut node.child.stdout.take().unwrap(), &mut said).unwrap();
     assert_eq!(said, "", "a log file of both outputs needs no second parser");
 
-    // The same folder after the crash, and while it is in use.
+    // Reuse the directory: after the crash, and then while it is in use.
     let mut again = Logging::start(&mut program());
     let recovered = again.until("recovered");
     assert!(recovered["msg"].as_str().unwrap().starts_with("recovered "), "{recovered}");
@@ -95,7 +95,7 @@ fn what_is_logged_can_be_changed_while_a_node_runs() {
     let mut client = node.connect();
     for (name, level) in [("unseen", "error"), ("seen", "warning")] {
         assert_eq!(client.call(&["CONFIG", "SET", "loglevel", level]), Reply::ok());
-        // A short password is worth a warning.
+        // A short password triggers a warning.
         assert_eq!(client.call(&["ACL", "SETUSER", name, "on", ">a"]), Reply::ok());
     }
     let warning = node.next();
@@ -142,14 +142,14 @@ fn last_events(node: &Node, query: &str) -> Vec<(String, String)> {
 #[test]
 fn any_node_shows_the_last_lines_of_each_to_those_who_may_see_slow_commands() {
     let cluster = Cluster::new(2);
-    // They log errors only, and keep what has changed all the same.
+    // The nodes write only errors, but still keep informational events for the console.
     let nodes = cluster.start_all();
     for node in &nodes {
         while node.http("GET /readyz", b"").status != 200 {}
     }
     for (query, other) in [("", "n1"), ("?node=n0", "n1"), ("?node=n1&limit=1000", "n0")] {
         let is_it = |(event, text): &(String, String)| event == "peer_connected" && text.contains(other);
-        // The lines go through the log's own thread.
+        // Poll, because the lines pass through the logging thread.
         while !last_events(&nodes[0], query).iter().any(is_it) {}
     }
     assert_eq!(nodes[0].http("GET /v1/log?node=n7", b"").status, 404);
@@ -173,7 +173,7 @@ fn another_format_is_refused() {
     assert_eq!(error.trim_end(), "kvorum: --log-format: \"xml\" is not text or json");
 }
 
-/// Events that are no field of a tracing call.
+/// The events that are not emitted through a tracing call.
 const TOLD: [&str; 4] = ["started", "ready", "failed", "lines_missing"];
 
 #[test]
@@ -185,7 +185,7 @@ fn the_page_about_the_log_explains_each_event_and_no_others() {
         used.extend(
             text.split("event = \"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())),
         );
-        // Operators act upon errors: filters must find them.
+        // Operators act on errors, so each needs an event name that filters can match.
         for call in text.split("tracing::error!(").skip(1) {
             assert!(call.trim_start().starts_with("event"), "{}: an error without an event", file.display());
         }

@@ -1,9 +1,9 @@
-//! `kvorum namespace` against a real node, and what a killed node keeps of its namespaces.
+//! `kvorum namespace` against a real node, and the persistence of namespaces when the node is killed.
 
 use crate::process::{Node, Reply, run};
 use std::process::Command;
 
-/// What the program prints, or its one line of refusal.
+/// Runs the program. Returns its output, or its one-line error.
 fn kvorum(node: &Node, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     for (name, _) in std::env::vars_os() {

@@ -1,4 +1,4 @@
-//! `kvorum playground`: a cluster in one process, seen through all of its doors.
+//! `kvorum playground`: a cluster in one process, tested through all of its listeners.
 
 use crate::process::{Client, Reply, http};
 use crate::repair::until;
@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// The doors of a node.
+/// The client addresses of a node.
 struct Doors {
     resp: SocketAddr,
     cluster: SocketAddr,
@@ -153,7 +153,7 @@ fn namespaces_are_those_of_the_cluster() {
     assert_eq!(exists, Reply::Error("ERR there is a namespace users already".into()));
     assert_eq!(clients[0].call(&["SELECT", "users"]), Reply::ok());
     assert_eq!(clients[0].call(&["SET", "k", "v"]), Reply::ok());
-    // The others follow the map; how soon is up to them.
+    // The other nodes receive the new map after an unspecified delay.
     for client in &mut clients[1..] {
         while client.call(&["SELECT", "users"]) != Reply::ok() {}
         assert_eq!(client.call(&["GET", "k"]), Reply::bulk("v"));
@@ -229,7 +229,8 @@ fn one_ctrl_c_is_enough_before_it_is_ready() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    // Its folder is made before it listens for signals and is waiting for its nodes some time later; whichever it is at, it ends.
+    // The playground creates its directory, then installs the signal handler, and later waits for its nodes.
+    // It must exit whichever stage the signal interrupts.
     while std::fs::read_dir(temporary.path()).unwrap().flatten().all(|folder| !holds_a_store(&folder.path()))
     {
     }
@@ -238,7 +239,7 @@ fn one_ctrl_c_is_enough_before_it_is_ready() {
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "the data is gone");
 }
 
-/// Whether the first node has begun: the signal handler is there by then.
+/// Returns whether the first node has started, by which time the signal handler is installed.
 fn holds_a_store(folder: &std::path::Path) -> bool {
     folder.join("n1").exists()
 }

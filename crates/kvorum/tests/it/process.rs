@@ -15,15 +15,15 @@ pub(crate) struct Node {
     pub(crate) lines: Vec<String>,
 }
 
-/// Many nodes run at the same time: none may take a share of the whole machine.
+/// The memory of each node. Many run at the same time, so none may use the default share of the machine.
 const MEMORY: &str = "256MiB";
 
-/// The program with free ports on `data`, plus `flags`.
+/// Returns a command that runs a node on `data` with free ports and `flags`.
 pub(crate) fn command(data: &Path, flags: &[&str]) -> Command {
     command_that_logs("error", data, flags)
 }
 
-/// As [`command`], with another level of logging.
+/// Like [`command`], with another log level.
 pub(crate) fn command_that_logs(level: &str, data: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     for (name, _) in std::env::vars_os() {
@@ -39,7 +39,7 @@ pub(crate) fn command_that_logs(level: &str, data: &Path, flags: &[&str]) -> Com
     command
 }
 
-/// Runs the program to its end, which must come by itself.
+/// Runs the program until it exits by itself.
 pub(crate) fn run(command: &mut Command) -> Output {
     command.stdin(Stdio::null()).output().expect("the program starts")
 }
@@ -50,14 +50,14 @@ impl Node {
         Node::spawn(&mut command(data, flags))
     }
 
-    /// As [`Node::start`]; answers its warnings, too.
+    /// Like [`Node::start`], but also returns the node's log of warnings.
     pub(crate) fn start_that_logs(data: &Path, flags: &[&str]) -> (Node, Log) {
         let mut node = Node::spawn(command_that_logs("warn", data, flags).stderr(Stdio::piped()));
         let log = Log::of(&mut node.child);
         (node, log)
     }
 
-    /// Starts a command that was made of [`command`], and waits for its last start line.
+    /// Starts a command built by [`command`], and waits for its last start line.
     pub(crate) fn spawn(command: &mut Command) -> Node {
         let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the program starts");
@@ -89,7 +89,7 @@ impl Node {
         assert!(sent.success());
     }
 
-    /// Waits for the end; its exit code and what else it printed.
+    /// Waits for the process to exit. Returns its exit code and its remaining output.
     pub(crate) fn wait(mut self) -> (Option<i32>, String) {
         let status = self.child.wait().expect("its end");
         let mut rest = String::new();
@@ -115,16 +115,16 @@ impl Drop for Node {
     }
 }
 
-/// What a process logs, from where it was read before.
+/// An incremental reader of a process's log.
 pub(crate) struct Log(BufReader<ChildStderr>);
 
 impl Log {
-    /// Of a process whose standard error is piped.
+    /// Reads the log of a process whose standard error is piped.
     pub(crate) fn of(child: &mut Child) -> Log {
         Log(BufReader::new(child.stderr.take().expect("a piped error output")))
     }
 
-    /// Reads on until a line has all of these words.
+    /// Reads until a line contains all of these words.
     pub(crate) fn wait_for(&mut self, words: &[&str]) {
         let mut all = String::new();
         loop {
@@ -175,7 +175,7 @@ impl Client {
 }
 
 impl<S: Read + Write> Client<S> {
-    /// A client on a connection that there is.
+    /// Creates a client on an existing connection.
     pub(crate) fn over(stream: S) -> Client<S> {
         Client { input: BufReader::new(stream) }
     }
@@ -234,7 +234,7 @@ impl<S: Read + Write> Client<S> {
     }
 }
 
-/// A command in the protocol's form.
+/// Encodes a command in RESP.
 pub(crate) fn encode(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -243,7 +243,7 @@ pub(crate) fn encode(words: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// An answer of HTTP.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// No answer takes this long; it ends a test that would wait for ever.
+/// A timeout that only a hung test reaches.
 const WITHIN: Duration = Duration::from_secs(30);
 
 fn cli(address: SocketAddr, home: &Path) -> Command {
@@ -25,7 +25,7 @@ fn cli(address: SocketAddr, home: &Path) -> Command {
     command
 }
 
-/// What the program says to these lines, and its exit status.
+/// Pipes these lines into the program. Returns its output and exit status.
 fn piped(address: SocketAddr, home: &Path, flags: &[&str], lines: &str) -> (String, Option<i32>) {
     let mut child = cli(address, home)
         .args(flags)
@@ -39,7 +39,7 @@ fn piped(address: SocketAddr, home: &Path, flags: &[&str], lines: &str) -> (Stri
     (String::from_utf8(stdout).unwrap() + &String::from_utf8(stderr).unwrap(), status.code())
 }
 
-/// The program at a terminal that `script` makes. Killed when dropped.
+/// The program running in a terminal created by `script`. Killed when dropped.
 struct Terminal {
     child: Child,
     keys: ChildStdin,
@@ -134,7 +134,7 @@ fn a_session_at_a_terminal() {
     assert!(terminal.child.wait().unwrap().success());
 }
 
-/// Pasted lines were sent as one command: `DEL tmp GET keep` deleted `keep`.
+/// Regression test: pasted lines were sent as one command, so `DEL tmp GET keep` deleted `keep`.
 #[test]
 fn each_pasted_line_is_a_command_of_its_own() {
     let folder = tempfile::tempdir().unwrap();
@@ -204,7 +204,7 @@ fn lines_of_a_pipe_are_answered_as_redis_cli_does() {
         EVAL \"return {1,{2,{3,'x'}},{},false}\" 0\nHELLO 3\nHSET h f v\nHGETALL h\nSMEMBERS none\nquit\nSET a 2\n";
     let (typed, status) = piped(node.resp, folder.path(), &["--no-raw"], lines);
     let (before, after) = typed.split_once("1# \"server\"").unwrap();
-    // What redis-cli 7.0 shows.
+    // The output of redis-cli 7.0.
     let wanted = "OK\n\"x\\x01\\xc3\\xa9\"\n(nil)\n(integer) 2\n1) \"2\"\n2) \"1\"\n(error) ERR unknown command 'NOSUCH', with args beginning with: 'x' \n\
         Invalid argument(s)\n(integer) 1\n(integer) 2\n1) (integer) 1\n2) 1) (integer) 2\n   2) 1) (integer) 3\n      2) \"x\"\n3) (empty array)\n4) (nil)\n";
     assert_eq!((before, status), (wanted, Some(1)), "an error was among them");
@@ -219,7 +219,8 @@ fn lines_of_a_pipe_are_answered_as_redis_cli_does() {
     assert!(refused.starts_with("SELECT was refused: ") && status == Some(1), "{refused}");
 }
 
-/// A server that answers a number of commands on each connection, then closes it without an answer to the next.
+/// Starts a server that replies to `answers` commands on each connection, then closes it without replying to
+/// the next.
 fn breaking_server(answers: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -266,7 +267,7 @@ fn a_write_on_a_lost_connection_may_have_been_carried_out() {
     );
     let (said, _) = piped(breaking_server(1), folder.path(), &[], "CLIENT REQUESTID mine\nSET a 1\n");
     assert!(said.contains("CLIENT REQUESTID mine, then the same command again"), "{said}");
-    // A read is asked again: after the question about the command the second connection answers it.
+    // A read is retried on a second connection, after `COMMAND INFO` has shown that it is read-only.
     let (said, status) = piped(breaking_server(1), folder.path(), &[], "SET a 1\nGET a\n");
     assert_eq!((said.as_str(), status), ("OK\nOK\n", Some(0)));
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -285,7 +286,7 @@ fn a_connection_that_the_server_has_closed_loses_nothing() {
     terminal.wait_for("> ");
     let mut client: Client = node.connect();
     assert!(matches!(client.call(&["CLIENT", "KILL", "TYPE", "normal"]), Reply::Integer(1..)));
-    // It is closed when it is not listed any more.
+    // The connection is closed once it is no longer listed.
     while matches!(client.call(&["CLIENT", "LIST"]), Reply::Bulk(list) if list.iter().filter(|byte| **byte == b'\n').count() > 1)
     {
     }

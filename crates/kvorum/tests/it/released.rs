@@ -1,15 +1,17 @@
-//! What the first release wrote opens in every later build: the folder of a node alone, a backup of it, and the three folders of a cluster. Every key
-//! that was there is there, with its value and version, and nothing else.
+//! Data written by the first release must open in every later build: the directory of a standalone node, a
+//! backup of it, and the three directories of a cluster. They must contain exactly the original keys, with
+//! their values and versions.
 //!
-//! The folders were written by the released program with `--memory 16MiB`, ended cleanly, and its log files cut behind what is written in them. Beside
-//! them stands what that program itself found there: namespace, key, version and value of each line.
+//! The released program wrote the directories with `--memory 16MiB` and shut down cleanly. The log files were
+//! then truncated after their last record. The lists next to them hold what that program itself read back,
+//! with a namespace, key, version and value on each line.
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Client, Node, Reply};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// The addresses that stand in the cluster's own map: no other test has them.
+/// The addresses stored in the cluster's map. No other test uses them.
 const NODES: [&str; 3] = ["127.91.7.1", "127.91.7.2", "127.91.7.3"];
 
 fn fixture(name: &str) -> PathBuf {
@@ -29,12 +31,12 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The value that stands apart from its key.
+/// Returns the value that is large enough to be stored separately from its key.
 fn large() -> String {
     (0..6000).map(|number| format!("{number:05}")).collect()
 }
 
-/// Repeats a command until a leader takes it.
+/// Retries a command until a leader accepts it.
 pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
     loop {
         match client.call(words) {
@@ -45,7 +47,7 @@ pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
     }
 }
 
-/// A node has exactly what `list` says.
+/// Asserts that a node has exactly the keys in `list`.
 fn has_all(client: &mut Client, list: &str) {
     let list = std::fs::read_to_string(fixture(list)).expect("a list");
     let rows: Vec<Vec<&str>> = list.lines().map(|line| line.split('\t').collect()).collect();
@@ -64,7 +66,7 @@ fn has_all(client: &mut Client, list: &str) {
     assert_eq!(patiently(client, &["PEXPIRETIME", "far"]), Reply::Integer(4_102_444_800_000));
 }
 
-/// It goes on: new versions are above the old ones.
+/// Asserts that writes still work, and that new versions are higher than the old ones.
 fn goes_on(client: &mut Client) {
     assert_eq!(patiently(client, &["INCR", "counter"]), Reply::Integer(3));
     assert_eq!(patiently(client, &["SET", "key:1", "newer"]), Reply::ok());
@@ -92,7 +94,7 @@ fn a_backup_is_restored() {
 
 #[test]
 fn the_folders_of_a_cluster_open() {
-    // Of several runs of this test on one machine each waits for the one before it.
+    // Concurrent runs of this test on one machine must take turns.
     let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-released-cluster.lock"));
     turn.as_ref().expect("a file").lock().expect("its turn");
     let dir = TempDir::new().expect("a folder");

@@ -78,7 +78,8 @@ fn stop(node: Node) {
     assert_eq!(node.wait().0, Some(0));
 }
 
-/// The node counted in a majority without its last writes, which were then overwritten everywhere.
+/// Regression test: the node counted in a majority without its last writes, which were then overwritten
+/// everywhere.
 #[test]
 fn a_node_with_a_truncated_log_waits_for_the_others_and_is_rebuilt() {
     let cluster = Cluster::new(3);
@@ -123,7 +124,7 @@ fn a_node_that_was_rolled_back_while_the_others_ran_is_rebuilt() {
     check(&mut nodes[2].connect(), &acknowledged);
 }
 
-/// The node followed the new leaders without a word, and ready nodes gave different answers.
+/// Regression test: the node silently followed the new leaders, and ready nodes returned different results.
 #[test]
 fn a_node_keeps_writes_that_a_rolled_back_majority_has_forgotten() {
     let cluster = Cluster::new(3);
@@ -172,7 +173,8 @@ fn damage_tables(cluster: &Cluster, number: usize, text: &str) -> Vec<PathBuf> {
     tables
 }
 
-/// Reads failed on every node although two good copies existed, and nothing reported or repaired it.
+/// Regression test: reads failed on every node although two good copies existed, and nothing reported or
+/// repaired it.
 #[test]
 fn damaged_tables_fail_no_read_and_are_replaced() {
     let (cluster, mut nodes, acknowledged) = filled();
@@ -218,7 +220,8 @@ fn the_scrub_reports_damage_that_no_client_has_read() {
     });
 }
 
-/// A node was ready before it had any replica, so an orchestrator went on and destroyed the majority.
+/// Regression test: a node was ready before it had any replica, so an orchestrator went on and destroyed the
+/// majority.
 #[test]
 fn all_nodes_can_be_replaced_one_after_the_other_by_waiting_for_readiness() {
     let (cluster, mut nodes, acknowledged) = filled();
@@ -272,7 +275,7 @@ fn the_commands_of_the_disaster_recovery_page_work() {
     wait_healthy(&nodes);
 }
 
-/// The leader waited for a majority without itself, which a shard of two replicas never has.
+/// Regression test: the leader waited for a majority without itself, which a shard of two replicas never has.
 #[test]
 fn either_node_of_a_cluster_of_two_can_be_drained_and_removed() {
     let cluster = Cluster::new(2);
@@ -306,7 +309,8 @@ fn zones_are_shown_and_too_few_are_a_problem() {
     );
 }
 
-/// The others may have deleted the user, and an isolated node went on serving it for ever.
+/// Regression test: an isolated node kept serving a user forever, although the others may have deleted that
+/// user.
 #[test]
 fn a_node_without_a_majority_refuses_users_until_it_has_one_again() {
     let (cluster, mut nodes, _) = filled();
@@ -320,7 +324,7 @@ fn a_node_without_a_majority_refuses_users_until_it_has_one_again() {
     let mut is_refused = || matches!(client.call(&["PUBLISH", "news", "1"]), Reply::Error(text) if text.starts_with("CLUSTERDOWN"));
     until("the user is refused", &mut is_refused);
     assert_eq!(nodes[0].connect().call(&["PUBLISH", "news", "1"]), Reply::Integer(0));
-    // The node used to answer from its own table, although the others may have created that user.
+    // Regression test: the node replied from its own table, although the others may have created that user.
     assert!(matches!(nodes[0].connect().call(&["ACL", "DELUSER", "unknown"]), Reply::Error(_)));
     let _back = cluster.start(1);
     until("the user is served", || !is_refused());

@@ -1,4 +1,4 @@
-//! Starting and stopping: start lines, taken ports, locked folders, bad settings, signals.
+//! Starting and stopping: start lines, ports in use, locked directories, bad settings, signals.
 
 use crate::process::{Client, Node, Reply, command, run};
 use std::net::TcpListener;
@@ -142,7 +142,7 @@ fn a_password_guards_both_doors() {
     assert_eq!(bearer.status, 404, "{}", bearer.text());
 }
 
-/// A subcommand whose answer went to a full disk panicked.
+/// Regression test: a subcommand panicked when its output went to a full disk.
 #[cfg(target_os = "linux")]
 #[test]
 fn an_answer_that_cannot_be_written_is_one_clear_line() {

@@ -64,7 +64,8 @@ const LICENCES: &[&str] = &[
 
 const LINES_PER_FILE_MAX: usize = 600;
 
-/// Words that are retired, each with the field's word for it (`docs/glossary.md`). They count in identifiers, comments and texts alike.
+/// Retired words, each with its standard replacement (`docs/glossary.md`). They are refused in identifiers,
+/// comments and strings alike.
 const RETIRED: &[(&str, &str)] = &[
     ("reign", "epoch"),
     ("reigns", "epochs"),
@@ -101,12 +102,13 @@ const RETIRED: &[(&str, &str)] = &[
     ("patience", "timeout"),
 ];
 
-/// Files and folders that may use a retired word, with the word; `*` for all of them. The list may only become shorter.
+/// Files and directories that may use a retired word, with the word; `*` for all of them. The list may only
+/// become shorter.
 const RETIRED_STILL_USED: &[(&str, &str)] = &[
     ("crates/kvorum/tests/it/tidy.rs", "*"),
     // The key of a row in the system tree.
     ("crates/leaderless/src/rebuild_state.rs", "awake"),
-    // The former name of a flag, which goes on working.
+    // The former name of a flag, which is still accepted.
     ("crates/sim/src/main.rs", "patience"),
 ];
 
@@ -185,7 +187,8 @@ fn files_are_small_and_hold_no_unfinished_work() {
     }
 }
 
-/// The words of a text in lower case, with a space around each: identifiers are taken apart.
+/// Returns the words of a text in lower case, with a space around each. Identifiers are split into their
+/// words.
 fn words(text: &str) -> String {
     let mut words = String::from(" ");
     let mut before = ' ';
@@ -239,7 +242,8 @@ pub(crate) fn sources(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// What would turn text into markup or code. The browser refuses it, too, by the policy in `crates/server/src/http/console.rs`.
+/// The APIs that would turn text into markup or code. The browser also refuses them, under the policy in
+/// `crates/server/src/http/console.rs`.
 const MARKUP: &[&str] = &[
     "innerHTML",
     "outerHTML",
@@ -277,7 +281,7 @@ fn the_console_makes_no_markup_of_text() {
     assert!(files > 10, "only {files} files");
 }
 
-/// What `docs/consistency.md` names as proof is there: crate, file, function.
+/// Every test that `docs/consistency.md` cites as proof exists: crate, file and function.
 #[test]
 fn the_guarantees_name_tests_that_exist() {
     let page = std::fs::read_to_string(root().join("docs/consistency.md")).expect("docs/consistency.md");

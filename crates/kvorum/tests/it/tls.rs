@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A year in which no test runs.
+/// An expiry year far in the future.
 const LATER: i32 = 2500;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("a path of plain letters")
 }
 
-/// A node with the certificate, and more flags.
+/// Starts a node with the certificate and additional flags.
 fn start(dir: &Path, signed: &Signed, flags: &[&str]) -> Node {
     let (certificate, key) = (text(&signed.certificate), text(&signed.key));
     let own = ["--durability", "buffered", "--tls-certificate", certificate, "--tls-key", key];
@@ -158,7 +158,7 @@ fn certificates_are_replaced_under_load() {
         node.signal("HUP");
         while metric("tls_certificate_refused") != 1 {}
         assert_eq!(ping(authority.connect(node.resp, None)).unwrap(), pong(), "those before are in use");
-        // Without a signal, too.
+        // The files are also reloaded without a signal.
         authority.sign("server", 3000);
         while !expires_late() {}
         assert_eq!(metric("tls_certificate_refused"), 0);
@@ -226,7 +226,7 @@ fn subcommands_speak_tls_and_log_in() {
     }
 }
 
-/// What a client with this certificate is told over HTTP.
+/// Sends an HTTP request with this client certificate, and returns the status line.
 fn ask(authority: &Authority, node: &Node, shown: Option<&Signed>, line: &str, header: &str) -> String {
     let mut client = authority.connect(node.http, shown).expect("a connection");
     let head = format!("{line} HTTP/1.1\r\nHost: {}\r\n{header}\r\n", node.http);
@@ -306,7 +306,8 @@ fn other_certificate_files_are_used_without_a_restart() {
         Reply::Array(pairs.map(Reply::bulk).to_vec())
     };
     assert_eq!(now(&mut client), is(&old));
-    // One without the other does not fit, and nothing else of the command is done.
+    // A certificate or key that does not match its counterpart is refused, and the rest of the command has no
+    // effect.
     for wrong in [&["tls-cert-file", text(&new.certificate)][..], &["tls-key-file", "/nowhere"]] {
         let words = [&["CONFIG", "SET", "timeout", "5"], wrong].concat();
         let Reply::Error(told) = client.call(&words) else { panic!("{wrong:?} is taken") };

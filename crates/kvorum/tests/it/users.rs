@@ -1,4 +1,4 @@
-//! Users of a real process: what survives, files, backups, the audit log, and that no secret gets out.
+//! Users in a real process: persistence, files, backups, the audit log, and that no secret leaks.
 
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Node, Reply, command, command_that_logs, http, run};
@@ -65,7 +65,7 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let names = Reply::Array(vec![Reply::bulk("c"), Reply::bulk("default")]);
     assert_eq!(client.call(&["ACL", "USERS"]), names);
     node.kill();
-    // Later starts keep the users that there are.
+    // Later starts keep the existing users.
     std::fs::write(&file, "user default on nopass +@all\n").unwrap();
     let node = Node::start(&data, &flags);
     assert!(error(&mut node.connect(), "PING").starts_with("NOAUTH"));
@@ -73,7 +73,7 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let node = Node::start(&data, &["--reset-default-user", "--requirepass", "new"]);
     ok(&mut node.connect(), "AUTH new");
     node.kill();
-    // A file that can't be used must not leave the door open.
+    // An invalid file must not leave the node unprotected.
     std::fs::write(&file, "user default on nopass +@all\nnonsense\n").unwrap();
     let fresh = folder.path().join("fresh");
     let output = crate::process::run(&mut command(&fresh, &flags));
@@ -81,7 +81,8 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     assert!(!output.status.success() && text.contains("users.acl:2"), "{text}");
 }
 
-/// A file without the user `default` stored that user with `nopass`, which overrode `requirepass`.
+/// Regression test: a file without the user `default` stored that user with `nopass`, which overrode
+/// `requirepass`.
 #[test]
 fn a_users_file_never_switches_off_a_password_silently() {
     let folder = tempfile::tempdir().unwrap();
@@ -112,7 +113,7 @@ fn a_users_file_never_switches_off_a_password_silently() {
     }
 }
 
-/// All files below a folder.
+/// Appends the contents of all files below a directory, except the ballast file, to `found`.
 fn files(folder: &Path, found: &mut Vec<u8>) {
     for entry in std::fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -133,7 +134,7 @@ fn no_password_and_no_value_gets_into_a_log_or_a_reply() {
     let node = Node::spawn(program.arg(&audit).stderr(Stdio::from(std::fs::File::create(&log).unwrap())));
     let mut client = node.connect();
     assert!(error(&mut client, "AUTH MARKED-1").starts_with("WRONGPASS"));
-    // The password stands where the name belongs.
+    // The password is given in place of the user name.
     assert!(error(&mut client, "AUTH MARKED-2 x").starts_with("WRONGPASS"));
     ok(&mut client, "AUTH MARKED-0");
     ok(&mut client, "CONFIG SET slowlog-log-slower-than 0");
@@ -172,14 +173,15 @@ fn no_password_and_no_value_gets_into_a_log_or_a_reply() {
     let told = String::from_utf8_lossy(&told);
     let shown = told.lines().find(|line| line.contains("MARKED-"));
     assert_eq!(shown, None);
-    // Of the passwords only hashes are stored.
+    // Only hashes of the passwords are stored.
     let mut stored = Vec::new();
     files(&data, &mut stored);
     let stored = String::from_utf8_lossy(&stored);
     assert!(!stored.contains("MARKED-3") && !stored.contains("MARKED-8") && stored.contains("app:1"));
 }
 
-/// The log was once opened behind the start lines: a node that said it had started could still end at a wrong path, and its log was missing for a moment.
+/// Regression test: the audit log was opened after the start lines. A node that had reported its start could
+/// still exit because of a wrong path, and its log was briefly missing.
 #[test]
 fn an_audit_log_that_cannot_be_opened_is_told_before_the_start() {
     let folder = tempfile::tempdir().unwrap();
