@@ -126,27 +126,31 @@ fn cluster_command(matches: &ArgMatches) -> Command {
 /// The definition of the command line.
 pub(crate) fn program() -> clap::Command {
     let serve = clap::Command::new("serve")
-        .about("Serve a node (also without this word)")
+        .about("Run a node (the default if no subcommand is given)")
         .args(flags())
         .args_override_self(true);
     let config = clap::Command::new("config")
-        .about("Show the settings in force, documented, as a TOML file")
-        .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print them"))
+        .about("Show the effective settings as a documented TOML file")
+        .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print the settings"))
         .args(flags())
         .args_override_self(true);
     let backup = clap::Command::new("backup")
-        .about("Take a backup of a running node, or of the whole cluster that it belongs to, over HTTP")
+        .about("Back up a running node, or the whole cluster that it belongs to, over HTTP")
         .arg(named_folder(
             "target",
             "TARGET",
-            "Folder of the backup: a new one, or that of an earlier backup, which is brought up to date",
+            "Backup directory: either a new one, or an earlier backup, which is then updated",
         ))
         .arg(crate::backup::partial_flag())
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let restore = clap::Command::new("restore")
-        .about("Make a new store of a backup")
-        .arg(named_folder("source", "SOURCE", "Folder of the backup, or of a checkpoint that BGSAVE made"))
+        .about("Create a new store from a backup")
+        .arg(named_folder(
+            "source",
+            "SOURCE",
+            "Directory of the backup, or of a checkpoint created by BGSAVE",
+        ))
         .args(flags_of(&["data"]))
         .args_override_self(true);
     let saving = |name: &'static str| {
@@ -154,21 +158,21 @@ pub(crate) fn program() -> clap::Command {
     };
     let check = clap::Command::new("check")
         .about(
-            "Look for damage in the store of a node that does not run, or in a backup; changes nothing there",
+            "Check a backup, or the store of a stopped node, for damage without modifying it",
         )
-        .arg(named_folder("dir", "DIR", "Folder of the store or backup"))
+        .arg(named_folder("dir", "DIR", "Directory of the store or backup"))
         .arg(saving("salvage").help(
-            "Bring what is whole into a new store in this folder, which must not exist or be empty",
+            "Copy the intact data into a new store in TARGET, which must be empty or not exist",
         ))
         .arg(saving("rebuild").conflicts_with("salvage").help(
-            "DIR is the folder of a log that was kept whole (wal_retention = all) and whose data folder is lost: make the store anew in this folder",
+            "Rebuild a lost data directory in TARGET from the complete write-ahead log in DIR (requires wal_retention = all)",
         ))
         .args(flags_of(&["wal_dir", "memory", "max_value"]))
         .args_override_self(true);
     let load =
         bench::command().args(flags_of(&[&OVER_HTTP[..], &["resp"]].concat())).args_override_self(true);
     clap::Command::new("kvorum")
-        .about("A distributed key-value database: Redis protocol and HTTP. Without arguments it serves a single node on ./kvorum-data.")
+        .about("A distributed key-value database with Redis protocol and HTTP interfaces. Without arguments, runs a single node that stores its data in ./kvorum-data.")
         .version(env!("CARGO_PKG_VERSION"))
         .args(flags())
         .args_override_self(true)
@@ -185,35 +189,35 @@ pub(crate) fn program() -> clap::Command {
 fn for_installation() -> [clap::Command; 2] {
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     let completions = clap::Command::new("completions")
-        .about("Print what a shell needs to complete the words of this program")
+        .about("Print a shell completion script")
         .after_help(
             "Example, for bash: kvorum completions bash > /usr/share/bash-completion/completions/kvorum",
         )
-        .arg(shell.help("The shell"));
+        .arg(shell.help("Shell to generate the script for"));
     let man = clap::Command::new("man")
         .about("Write the manual pages, one for each subcommand")
-        .arg(named_folder("dir", "DIR", "Folder for the pages; made if missing"));
+        .arg(named_folder("dir", "DIR", "Output directory; created if missing"));
     [completions, man]
 }
 
 /// The subcommands for namespaces and clusters.
 fn of_clusters() -> [clap::Command; 3] {
     let namespace = clap::Command::new("namespace")
-        .about("List, make, change and drop namespaces of a running node, over HTTP")
+        .about("List, create, change and drop the namespaces of a running node, over HTTP")
         .subcommand_required(true)
         .subcommands(Action::commands(&flags_of(&OVER_HTTP)));
-    let shards = Arg::new("shards").long("shards").action(ArgAction::SetTrue).help("Each shard, too");
+    let shards = Arg::new("shards").long("shards").action(ArgAction::SetTrue).help("Also list every shard");
     let status = clap::Command::new("status")
-        .about("How a cluster stands, as one of its nodes sees it; over HTTP")
+        .about("Show the status of a cluster as one of its nodes sees it, over HTTP")
         .arg(shards)
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let verify = clap::Command::new("verify")
-        .about("Compare the replicas of all shards, in both modes; over HTTP. Fails if some differ or could not be compared")
+        .about("Compare the replicas of all shards in strong and available namespaces, over HTTP. Fails if any differ or cannot be compared")
         .args(flags_of(&OVER_HTTP))
         .args_override_self(true);
     let cluster = clap::Command::new("cluster")
-        .about("Tell about a cluster, and let nodes rest or go")
+        .about("Show cluster status, verify replicas, drain or remove nodes")
         .subcommand_required(true)
         .subcommands([status, verify])
         .subcommands(OnNode::commands(&flags_of(&OVER_HTTP)))
@@ -221,7 +225,7 @@ fn of_clusters() -> [clap::Command; 3] {
     let nodes = Arg::new("nodes").long("nodes").value_name("N").default_value("3");
     let nodes = nodes.value_parser(value_parser!(u64).range(1..=NODES_MAX as u64)).help("Number of nodes");
     let playground = clap::Command::new("playground")
-        .about("A cluster in one process, on free ports, gone with its data on Ctrl-C")
+        .about("Run a temporary cluster in one process, on free ports. Ctrl-C stops it and deletes its data")
         .arg(nodes);
     [namespace, cluster, playground]
 }

@@ -28,9 +28,9 @@ impl Maintenance {
         .arg(Arg::new("name").value_name("NAME").required(true).help("Name of the node"))
         .arg(wait.help("Wait up to this long until the node may stop"));
         let dry_run = Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue);
-        let recover = command("recover", "Continue with the surviving nodes after a majority was lost for good; acknowledged writes may be lost")
-            .arg(Arg::new("lost").value_name("LOST").num_args(0..).help("Names of all nodes that are lost"))
-            .arg(dry_run.help("Show what may be lost, and change nothing"));
+        let recover = command("recover", "Continue with the surviving nodes after the permanent loss of a majority; acknowledged writes may be lost")
+            .arg(Arg::new("lost").value_name("LOST").num_args(0..).help("Names of all lost nodes"))
+            .arg(dry_run.help("Show what may be lost without changing anything"));
         [may_stop, recover]
     }
 

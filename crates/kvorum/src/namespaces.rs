@@ -19,16 +19,16 @@ impl Action {
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the namespace");
         let settings = |least| {
-            let help = "mode, shards (both stay as they are made), replication, durability, history, grace, read, conflicts, events, max-size";
+            let help = "Settings: mode, shards (both fixed at creation), replication, durability, history, grace, read, conflicts, events, max-size";
             Arg::new("setting").value_name("SETTING=VALUE").num_args(least..).required(least > 0).help(help)
         };
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
         vec![
             command("list", "List the namespaces"),
-            command("create", "Make a namespace").arg(name()).arg(settings(0)),
-            command("set", "Change settings of a namespace").arg(name()).arg(settings(1)),
-            command("drop", "Drop a namespace with all that is in it").arg(name()),
+            command("create", "Create a namespace").arg(name()).arg(settings(0)),
+            command("set", "Change the settings of a namespace").arg(name()).arg(settings(1)),
+            command("drop", "Drop a namespace and delete all its data").arg(name()),
         ]
     }
 

@@ -42,21 +42,21 @@ impl OnNode {
         let flag = |name: &'static str, help: &'static str| {
             Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
         };
-        let no_wait = || flag("no-wait", "Only begin it");
+        let no_wait = || flag("no-wait", "Start the operation without waiting for it to finish");
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
         let drain = command(
             "drain",
-            "Let a node lead nothing, also after restarts; it keeps its copies, and serves. Over HTTP, through any node",
+            "Move all leaders off a node, and keep them off across restarts. The node keeps its replicas and serves clients. Works over HTTP, through any node",
         );
-        let end = flag("end", "End it: the node may lead again").conflicts_with("no-wait");
+        let end = flag("end", "End the drain, so that the node may lead again").conflicts_with("no-wait");
         let remove = command(
             "remove",
-            "Take a node out of the cluster for good: it transfers its leadership and its data, and ends. Over HTTP, through any node",
+            "Permanently remove a node from the cluster. The node transfers its leadership and its data, then exits. Works over HTTP, through any node",
         );
         let force = flag(
             "force",
-            "The node is gone for good: take it out without it handing over anything, and say what may be lost",
+            "Remove a permanently lost node without transferring its data, and report what may be lost",
         );
         let remove = remove.arg(name()).arg(force).arg(no_wait());
         vec![drain.arg(name()).arg(end).arg(no_wait()), remove]

@@ -78,12 +78,12 @@ pub(crate) struct Options {
 /// The subcommand, without the settings' own flags.
 pub(crate) fn command() -> clap::Command {
     clap::Command::new("bench")
-        .about("Load a running node and tell rates and latencies, percentiles included")
+        .about("Benchmark a running node and report throughput and latency percentiles")
         .after_help(
-            "Closed loop (default): every client sends the next command when the answer is there.\n\
-             Open loop (--rate, --ramp): commands fall due at fixed times, and latency counts from then on, so that a node that stalls \
-             is not asked less meanwhile. Times are exact to a millisecond.\n\
-             Ctrl-C ends a run early and tells what came of it until then.\n\
+            "Closed loop (default): each client sends its next command when the previous reply arrives.\n\
+             Open loop (--rate, --ramp): commands are scheduled at fixed times and latency is measured from those times, so a stalled node \
+             does not receive less load. Timing is accurate to one millisecond.\n\
+             Ctrl-C stops a run early and prints the results so far.\n\
              Examples: kvorum bench http --get 0 --ramp 2000:2000 --until-p99 20\n          \
              kvorum bench --nodes 10.0.0.1:6379,10.0.0.2:6379,10.0.0.3:6379 --get 100 --read follower",
         )
@@ -92,7 +92,7 @@ pub(crate) fn command() -> clap::Command {
                 .value_name("resp|http")
                 .value_parser(["resp", "http"])
                 .default_value("resp")
-                .help("Protocol to speak"),
+                .help("Protocol to use"),
         )
         .args(load_flags())
         .args(data_flags())
@@ -118,28 +118,24 @@ fn load_flags() -> Vec<Arg> {
         Arg::new(name).long(name).value_name(value).help(help)
     };
     vec![
-        optional(
-            "nodes",
-            "ADDR,…",
-            "Nodes that the clients are spread over, instead of the one of --resp or --http",
-        )
-        .value_delimiter(','),
-        number("clients", "N", "50", CLIENTS_MAX, "Connections"),
-        number("threads", "N", "1", 64, "Threads of the load generator"),
-        number("pipeline", "N", "1", PIPELINE_MAX, "Commands that a client sends at once (RESP)"),
-        number("seconds", "N", "10", 86_400, "Length of a run, or of each step of a ramp"),
-        optional("requests", "N", "End after so many operations").value_parser(value_parser!(u64).range(1..)),
+        optional("nodes", "ADDR,…", "Spread the clients over these nodes instead of using --resp or --http")
+            .value_delimiter(','),
+        number("clients", "N", "50", CLIENTS_MAX, "Number of connections"),
+        number("threads", "N", "1", 64, "Number of load generator threads"),
+        number("pipeline", "N", "1", PIPELINE_MAX, "Number of commands per pipeline (RESP)"),
+        number("seconds", "N", "10", 86_400, "Duration of the run, or of each step of a ramp"),
+        optional("requests", "N", "Stop after N operations").value_parser(value_parser!(u64).range(1..)),
         optional("rate", "N", "Operations per second (open loop)")
             .value_parser(value_parser!(u64).range(1..))
             .conflicts_with("ramp"),
         optional(
             "ramp",
             "START:STEP",
-            "Raise the rate step by step until --until-p99 is passed, and tell the breaking point",
+            "Raise the rate in steps until the latency exceeds --until-p99, and report the breaking point",
         )
         .value_parser(parse_ramp)
         .conflicts_with("requests"),
-        number("until-p99", "MS", "50", 60_000, "Where a ramp ends: 99th percentile of the latency"),
+        number("until-p99", "MS", "50", 60_000, "99th percentile latency at which a ramp stops"),
     ]
 }
 
@@ -148,37 +144,37 @@ fn data_flags() -> Vec<Arg> {
         Arg::new("namespace")
             .long("namespace")
             .value_name("NAME")
-            .help("Namespace [default: 0 by RESP, /v0/entity by HTTP]"),
+            .help("Namespace to use [default: 0 for RESP, /v0/entity for HTTP]"),
         Arg::new("quorum")
             .long("quorum")
             .value_name("ACK/FROM")
             .value_parser(parse_quorum)
-            .help("ack and from of /v0/entity"),
+            .help("Values of the ack and from parameters of /v0/entity"),
         Arg::new("read")
             .long("read")
             .value_name("MODE")
             .value_parser(["leader", "follower", "stale"])
-            .help("How a strong namespace is read (RESP) [default: as the namespace says]"),
+            .help("Read mode for a strong namespace (RESP) [default: the setting of the namespace]"),
         Arg::new("get")
             .long("get")
             .value_name("PERCENT")
             .default_value("50")
             .value_parser(value_parser!(u64).range(0..=100))
-            .help("Share of reads; the rest are writes"),
-        number("keys", "N", "100000", u64::MAX, "Keys to choose from"),
+            .help("Percentage of reads; the rest are writes"),
+        number("keys", "N", "100000", u64::MAX, "Number of distinct keys"),
         Arg::new("zipf")
             .long("zipf")
             .value_name("SKEW")
             .default_value("0")
             .value_parser(parse_skew)
-            .help("Skew of the choice of keys (0: all alike; 0.99 is usual)"),
-        number("value-bytes", "N", "100", VALUE_BYTES_MAX, "Size of a value"),
+            .help("Zipf skew of the key distribution (0 is uniform; 0.99 is typical)"),
+        number("value-bytes", "N", "100", VALUE_BYTES_MAX, "Value size in bytes"),
         Arg::new("seed")
             .long("seed")
             .value_name("N")
             .default_value("1")
             .value_parser(value_parser!(u64))
-            .help("Seed of all choices"),
+            .help("Random seed"),
     ]
 }
 

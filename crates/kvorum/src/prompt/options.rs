@@ -24,20 +24,20 @@ pub(crate) fn command() -> clap::Command {
     };
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     clap::Command::new("cli")
-        .about("A prompt for this node, or for any server of the Redis protocol")
-        .after_help("Without a command it reads them from the terminal or standard input, a line each; help COMMAND explains one.")
+        .about("Command-line client for Kvorum or any other Redis protocol server")
+        .after_help("If no command is given, commands are read from the terminal or standard input, one per line. Type help COMMAND for a description of a command.")
         .disable_help_flag(true)
         .arg(flag("help").action(ArgAction::Help).help("Print help"))
-        .arg(value("host", 'h', "HOST").help("Host of the server [default: that of --resp]"))
-        .arg(value("port", 'p', "PORT").value_parser(value_parser!(u16)).help("Its port [default: that of --resp]"))
-        .arg(value("user", 'u', "NAME").help("User for AUTH"))
-        .arg(value("password", 'a', "SECRET").help("Password; other users of the machine can see it: prefer REDISCLI_AUTH or KVORUM_REQUIREPASS"))
-        .arg(value("namespace", 'n', "NAMESPACE").help("Namespace, or number of a database"))
-        .arg(flag("resp3").short('3').help("Replies in version 3 of the protocol"))
-        .arg(flag("json").conflicts_with_all(["raw", "no-raw"]).help("Replies as JSON, a line each"))
-        .arg(flag("raw").conflicts_with("no-raw").help("Replies as bytes, also on a terminal"))
-        .arg(flag("no-raw").help("Replies with types and quotes, also to a pipe"))
-        .arg(flag("yes").help("Do not ask before FLUSHALL, FLUSHDB, SHUTDOWN and NAMESPACE DROP"))
+        .arg(value("host", 'h', "HOST").help("Server host [default: the host in --resp]"))
+        .arg(value("port", 'p', "PORT").value_parser(value_parser!(u16)).help("Server port [default: the port in --resp]"))
+        .arg(value("user", 'u', "NAME").help("User name for AUTH"))
+        .arg(value("password", 'a', "SECRET").help("Password for AUTH. Other users of the machine can see it, so prefer REDISCLI_AUTH or KVORUM_REQUIREPASS"))
+        .arg(value("namespace", 'n', "NAMESPACE").help("Namespace or database number"))
+        .arg(flag("resp3").short('3').help("Use version 3 of the protocol (RESP3)"))
+        .arg(flag("json").conflicts_with_all(["raw", "no-raw"]).help("Print replies as JSON, one per line"))
+        .arg(flag("raw").conflicts_with("no-raw").help("Print replies as raw bytes, even on a terminal"))
+        .arg(flag("no-raw").help("Print replies with types and quotes, even to a pipe"))
+        .arg(flag("yes").help("Do not ask for confirmation before FLUSHALL, FLUSHDB, SHUTDOWN and NAMESPACE DROP"))
         .arg(
             Arg::new("words")
                 .value_name("COMMAND")
@@ -45,7 +45,7 @@ pub(crate) fn command() -> clap::Command {
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
                 .value_parser(value_parser!(OsString))
-                .help("A command with its arguments; - reads commands from standard input"),
+                .help("Command to run, with its arguments; - reads commands from standard input"),
         )
 }
 

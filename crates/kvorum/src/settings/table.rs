@@ -24,7 +24,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "data",
         value: "DIR",
         default: "./kvorum-data",
-        help: "Folder of the data; made if missing.",
+        help: "Data directory; created if missing.",
         set: |settings, text| path(text).map(|path| settings.data = path),
         get: |settings| settings.data.display().to_string(),
         quoted: true,
@@ -33,7 +33,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "wal_dir",
         value: "DIR",
         default: "",
-        help: "Folder of the write-ahead log, for a log on a device of its own. None: in the data folder.",
+        help: "Directory of the write-ahead log, to place it on a separate device. If unset, the log is stored in the data directory.",
         set: |settings, text| optional(text, path).map(|path| settings.wal_dir = path),
         get: |settings| settings.wal_dir.as_ref().map_or_else(String::new, |path| path.display().to_string()),
         quoted: true,
@@ -42,7 +42,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "resp",
         value: "ADDR",
         default: "127.0.0.1:6379",
-        help: "Address of the Redis protocol. Port 0: any free port; the start lines say which.",
+        help: "Listen address for the Redis protocol. Port 0 selects any free port, which is printed at startup.",
         set: |settings, text| address(text).map(|address| settings.resp = address),
         get: |settings| settings.resp.clone(),
         quoted: true,
@@ -51,7 +51,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "http",
         value: "ADDR|off",
         default: "127.0.0.1:8379",
-        help: "Address of HTTP (entities, JSON, health, metrics), or off.",
+        help: "Listen address for HTTP (entities, JSON, health, metrics), or `off`.",
         set: |settings, text| {
             settings.http = if text == "off" || text == "no" { None } else { Some(address(text)?) };
             Ok(())
@@ -63,8 +63,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "resp_cluster",
         value: "ADDR",
         default: "",
-        help: "Address of the Redis protocol for cluster clients, which find the node of a key by themselves (CLUSTER SLOTS, MOVED).\n\
-               None: no such door; any node takes any command at `resp` all the same.",
+        help: "Listen address for Redis Cluster clients, which route keys to nodes themselves (CLUSTER SLOTS, MOVED). If unset, this listener is\n\
+               disabled; every node still accepts any command at `resp`.",
         set: |settings, text| optional(text, address).map(|address| settings.resp_cluster = address),
         get: |settings| settings.resp_cluster.clone().unwrap_or_default(),
         quoted: true,
@@ -73,7 +73,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "advertise",
         value: "HOST",
         default: "",
-        help: "Name or address by which clients and other nodes reach this node. None: the addresses that it listens on.",
+        help: "Host name or IP address at which clients and other nodes reach this node. If unset, the listen addresses are used.",
         set: |settings, text| optional(text, host).map(|host| settings.advertise = host),
         get: |settings| settings.advertise.clone().unwrap_or_default(),
         quoted: true,
@@ -82,8 +82,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "durability",
         value: "CLASS",
         default: "synced",
-        help: "What an acknowledged write survives: `synced` power loss; `written` a killed process, and power loss but for the\n\
-               last second; `buffered` neither.",
+        help: "Durability of acknowledged writes. `synced` survives a power failure. `written` survives a killed process, but a power failure may\n\
+               lose the last second of writes. `buffered` survives neither.",
         set: |settings, text| durability(text).map(|class| settings.durability = class),
         get: |settings| show_durability(settings.durability),
         quoted: true,
@@ -92,10 +92,10 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "memory",
         value: "SIZE|auto",
         default: "auto",
-        help: "Memory of the process, kept within a tenth from 128MiB on. auto: a quarter of what the machine and its control group allow, at\n\
-               least 256MiB; several nodes on one machine should each have a part of their own. A quarter goes to write buffers, a sixteenth\n\
-               to the log's, 104MiB (at most three eighths) to the program and work in the background, the rest to caches and filters, which\n\
-               make room for what clients have in hand: at most a quarter of all.",
+        help: "Memory budget of the process, kept to within 10% for budgets of 128MiB or more. `auto` uses a quarter of the memory that the\n\
+               machine and the control group allow, and at least 256MiB; set it explicitly if several nodes share a machine. A quarter goes to\n\
+               write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work. The rest goes to\n\
+               caches and filters, which shrink to make room for data in use by clients, up to a quarter of the total.",
         set: |settings, text| {
             settings.memory = if text == "auto" { None } else { Some(bytes_from(text, MEMORY_BYTES_MIN)?) };
             Ok(())
@@ -107,7 +107,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_value",
         value: "SIZE",
         default: "",
-        help: "Largest value, over the Redis protocol and HTTP; at most an eighth of `memory`. None: that, at most 512MiB.",
+        help: "Maximum value size for the Redis protocol and HTTP; at most an eighth of `memory`. If unset, an eighth of `memory`, capped at\n\
+               512MiB.",
         set: |settings, text| {
             optional(text, |text| bytes_from(text, 1)).map(|bytes| settings.max_value_bytes = bytes)
         },
@@ -118,8 +119,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "background_rate",
         value: "SIZE",
         default: "0",
-        help: "What flushes and compactions may read and write in a second; 0 for no limit. Flushes count and never wait; compactions wait,\n\
-               but not when so much has piled up that writes would soon be slowed.",
+        help: "Maximum bytes per second that flushes and compactions read and write; 0 means no limit. Flushes count towards the limit but are\n\
+               never throttled. Compactions are throttled unless their backlog is about to slow down writes.",
         set: |settings, text| bytes_from(text, 0).map(|bytes| settings.background_bytes_per_second = bytes),
         get: |settings| show_bytes(settings.background_bytes_per_second),
         quoted: true,
@@ -128,7 +129,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "scrub_rate",
         value: "SIZE",
         default: "8MiB",
-        help: "What the daily scrub, which compares all files with their checksums, may read in a second; 0 switches it off.",
+        help: "Maximum bytes per second read by the daily scrub, which verifies the checksums of all files; 0 disables the scrub.",
         set: |settings, text| bytes_from(text, 0).map(|bytes| settings.scrub_bytes_per_second = bytes),
         get: |settings| show_bytes(settings.scrub_bytes_per_second),
         quoted: true,
@@ -137,7 +138,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "wal_retention",
         value: "needed|all",
         default: "needed",
-        help: "`all` keeps the whole write-ahead log, from which an empty data folder can be rebuilt.",
+        help: "Retention of the write-ahead log. `all` keeps the entire log, from which the data directory can be rebuilt.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
                 "needed" => false,
@@ -153,8 +154,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "requirepass",
         value: "SECRET",
         default: "",
-        help: "Password of the user `default`, until an ACL command changes that user: for RESP (AUTH) and HTTP (Basic or Bearer). As a flag it is visible to other users of the machine: prefer\n\
-               the file or the environment.",
+        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). Applies until an ACL command changes that user. Other\n\
+               users of the machine can see command-line flags, so prefer the settings file or the environment.",
         set: |settings, text| {
             settings.requirepass = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
@@ -166,8 +167,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "users_file",
         value: "FILE",
         default: "",
-        help: "ACL file with users and their rights, as Redis has it. Read at the first start, while there are no users yet; later by ACL LOAD.\n\
-               ACL SAVE writes it.",
+        help: "ACL file with users and their permissions, in the Redis format. It is read at the first start, while no users exist yet, and later\n\
+               by ACL LOAD. ACL SAVE writes it.",
         set: |settings, text| optional(text, path).map(|path| settings.users_file = path),
         get: |settings| shown(settings.users_file.as_ref()),
         quoted: true,
@@ -176,7 +177,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "reset_default_user",
         value: "yes|no",
         default: "no",
-        help: "At this start the user `default` gets back all rights, and the password of `requirepass`: for administrators who are locked out.",
+        help: "Restore all permissions of the user `default` at this start, and set its password to `requirepass`. For administrators who are\n\
+               locked out.",
         set: |settings, text| yes_no(text).map(|flag| settings.reset_default_user = flag),
         get: |settings| show_yes_no(settings.reset_default_user),
         quoted: true,
@@ -185,8 +187,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "audit",
         value: "FILE|log|off",
         default: "log",
-        help: "Where the audit log is written, as JSON lines: logins, refused commands, changes by administrators. `log`: to the normal log.\n\
-               SIGHUP opens the file again.",
+        help: "Destination of the audit log, which records logins, refused commands and administrative changes as JSON lines. `log` writes them\n\
+               to the normal log. SIGHUP reopens the file.",
         set: |settings, text| {
             settings.audit = match text {
                 "log" => AuditTarget::Log,
@@ -206,7 +208,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "user",
         value: "NAME",
         default: "",
-        help: "User that subcommands log in to a node as, with `requirepass` as the password. None: `default`.",
+        help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` is used.",
         set: |settings, text| optional(text, |text| Ok(text.to_owned())).map(|user| settings.user = user),
         get: |settings| settings.user.clone().unwrap_or_default(),
         quoted: true,
@@ -215,7 +217,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "protected_mode",
         value: "yes|no",
         default: "yes",
-        help: "Without a password, refuse clients that do not come from this machine.",
+        help: "Refuse clients from other machines if no password is set.",
         set: |settings, text| yes_no(text).map(|flag| settings.protected_mode = flag),
         get: |settings| show_yes_no(settings.protected_mode),
         quoted: true,
@@ -224,7 +226,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "debug_commands",
         value: "yes|no",
         default: "no",
-        help: "Allow DEBUG, for tests.",
+        help: "Enable the DEBUG command, for tests.",
         set: |settings, text| yes_no(text).map(|flag| settings.debug_commands = flag),
         get: |settings| show_yes_no(settings.debug_commands),
         quoted: true,
@@ -233,7 +235,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "stress",
         value: "yes|no",
         default: "no",
-        help: "For tests only: makes rare paths common, by tiny write buffers, short grace periods, and frequent sweeps, scrubs and snapshots.",
+        help: "For tests only. Exercises rare code paths with tiny write buffers, short grace periods, and frequent sweeps, scrubs and snapshots.",
         set: |settings, text| yes_no(text).map(|flag| settings.stress = flag),
         get: |settings| show_yes_no(settings.stress),
         quoted: true,
@@ -242,7 +244,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_certificate",
         value: "FILE",
         default: "",
-        help: "Certificate for clients (PEM), with those between it and its authority: turns on TLS for RESP and HTTP, on the same ports.",
+        help: "Certificate presented to clients (PEM), including any intermediate certificates. Enables TLS for RESP and HTTP on the same ports.",
         set: |settings, text| optional(text, path).map(|path| settings.tls_certificate = path),
         get: |settings| shown(settings.tls_certificate.as_ref()),
         quoted: true,
@@ -260,7 +262,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls",
         value: "required|optional",
         default: "",
-        help: "`optional` accepts connections without TLS, too, while clients migrate. None: required, once there is a certificate.",
+        help: "Whether clients must use TLS. `optional` also accepts unencrypted connections, for use while clients migrate. If unset, TLS is\n\
+               required when a certificate is configured.",
         set: |settings, text| optional(text, required).map(|required| settings.tls_required = required),
         get: |settings| show_required(settings.tls_required),
         quoted: true,
@@ -269,8 +272,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_authority",
         value: "FILE",
         default: "",
-        help: "Certificates of authorities (PEM). A server takes the certificates that they have signed from its clients; subcommands that ask\n\
-               a node trust it if they have signed its certificate.",
+        help: "Trusted CA certificates (PEM). A server uses them to verify client certificates; subcommands use them to verify the certificate of\n\
+               the node.",
         set: |settings, text| optional(text, path).map(|path| settings.tls_authority = path),
         get: |settings| shown(settings.tls_authority.as_ref()),
         quoted: true,
@@ -279,7 +282,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_clients",
         value: "required|optional",
         default: "",
-        help: "Whether clients must show a certificate. None: required, once there is an authority. Health checks over HTTP need none.",
+        help: "Whether clients must present a certificate. If unset, one is required when `tls_authority` is set. HTTP health checks never need\n\
+               one.",
         set: |settings, text| {
             optional(text, required).map(|required| settings.tls_clients_required = required)
         },
@@ -290,8 +294,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_user",
         value: "off|cn|uri|dns",
         default: "off",
-        help: "Logs clients in as the user whom their certificate names: by its common name, or by an alternative name that is a URI or a host name.\n\
-               A client whose certificate names no user is not logged in.",
+        help: "Log clients in as the user named in their certificate: by its common name, or by a subject alternative name of type URI or DNS. A\n\
+               client whose certificate names no user is not logged in.",
         set: |settings, text| {
             settings.tls_user = match text {
                 "off" => None,
@@ -316,7 +320,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "threads",
         value: "N",
         default: "0",
-        help: "Network threads. 0: one for each core, of which as many are active as the load needs.",
+        help: "Number of network threads. 0 starts one per core and activates as many as the load requires.",
         set: |settings, text| count(text, 0, THREADS_MAX).map(|threads| settings.threads = threads),
         get: |settings| settings.threads.to_string(),
         quoted: false,
@@ -325,8 +329,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_clients",
         value: "N",
         default: "10000",
-        help: "Connections served at one time, and 16 more from the same machine; further ones are refused with an error. Fewer if the system gives the process too few\n\
-               open files (`ulimit -n`), of which the store needs some.",
+        help: "Maximum number of concurrent connections, plus 16 more from the local machine; further connections are refused with an error. The\n\
+               limit is lowered if the open file limit (`ulimit -n`) is too small for both clients and the store.",
         set: |settings, text| count(text, 1, CLIENTS_MAX).map(|clients| settings.max_clients = clients),
         get: |settings| settings.max_clients.to_string(),
         quoted: false,
@@ -335,7 +339,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "timeout",
         value: "SECONDS",
         default: "0",
-        help: "Idle connections of the Redis protocol are closed after this time. 0: never.",
+        help: "Close Redis protocol connections that have been idle for this many seconds; 0 disables the timeout.",
         set: |settings, text| {
             count(text, 0, TIMEOUT_SECONDS_MAX).map(|seconds| settings.timeout_seconds = seconds)
         },
@@ -346,8 +350,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "http_hosts",
         value: "NAME,…",
         default: "",
-        help: "Names besides localhost and plain addresses that HTTP clients without a password may call this server by. Pages that a\n\
-               proxy serves under one of them may write.",
+        help: "Host names, besides localhost and IP addresses, by which HTTP clients without a password may address this server. Web pages that a\n\
+               proxy serves under one of these names may write.",
         set: |settings, text| {
             let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
             settings.http_hosts = names.map(str::to_ascii_lowercase).collect();
@@ -360,7 +364,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "console",
         value: "write|read|off",
         default: "write",
-        help: "What the web console at `http` may do: `read` shows only. Other clients of HTTP are not bound by it.",
+        help: "Access level of the web console served at `http`; `read` makes it read-only. Does not restrict other HTTP clients.",
         set: |settings, text| {
             let known = ConsoleAccess::ALL.into_iter().find(|access| access.word() == text);
             settings.console = known.ok_or("write, read or off")?;
@@ -373,7 +377,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "entity_namespace",
         value: "NAME",
         default: "entity",
-        help: "Name of the available namespace that /v0/entity speaks to.",
+        help: "Name of the available namespace that /v0/entity uses.",
         set: |settings, text| {
             if text.is_empty() || text.len() > 64 || text.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(String::from("a name of 1 to 64 bytes that is not a number"));
@@ -388,9 +392,9 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "database_shards",
         value: "N",
         default: "16",
-        help: "Shards of each numbered database of a new cluster, or of a new node without one: give it to all nodes that found the cluster. With 1, all keys\n\
-               of a database have one leader, and commands, transactions and scripts take any of them together, as job queues need. Later:\n\
-               NAMESPACE CREATE 5 shards 1.",
+        help: "Number of shards in each numbered database of a new cluster or a new standalone node; set it on all founding nodes. With 1, all\n\
+               keys of a database have the same leader, so commands, transactions and scripts can combine any keys, as job queues require. To\n\
+               change a database later, run for example: NAMESPACE CREATE 5 shards 1.",
         set: |settings, text| {
             count(text, 1, usize::from(SHARDS_MAX)).map(|shards| settings.database_shards = shards)
         },
@@ -401,8 +405,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "name",
         value: "NAME",
         default: "",
-        help: "Name of this node in its cluster. None: that of its address in `peers`, else the machine's with the peer port. A new, empty\n\
-               node under the name and at the peer address of one that is gone takes its place; see also `replace`.",
+        help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or else the host name and peer port. A\n\
+               new, empty node with the name and peer address of a lost node replaces that node; see also `replace`.",
         set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
         get: |settings| settings.name.clone().unwrap_or_default(),
         quoted: true,
@@ -420,8 +424,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "peer",
         value: "ADDR",
         default: "",
-        help: "Address for the other nodes of a cluster: makes this node one of a cluster. None: the one of `name` in `peers`, else\n\
-               127.0.0.1:7379 with `join`; without any of them the node is alone.",
+        help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
+               `peers`, or 127.0.0.1:7379 with `join`. Without any of these settings the node is standalone.",
         set: |settings, text| optional(text, address).map(|address| settings.peer = address),
         get: |settings| settings.peer.clone().unwrap_or_default(),
         quoted: true,
@@ -430,8 +434,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "peers",
         value: "NAME=ADDR,…",
         default: "",
-        help: "All nodes of a new cluster, this one among them; each is started with the same list. Once the cluster is there, it knows\n\
-               its nodes by itself; then these are places where nodes are looked for that are silent.",
+        help: "All nodes of a new cluster, including this one; start each node with the same list. After bootstrap the cluster tracks its own\n\
+               members, and these addresses are used only to find unreachable nodes.",
         set: |settings, text| peers(text).map(|peers| settings.peers = peers),
         get: |settings| {
             let each = settings.peers.iter().map(|(name, address)| format!("{name}={address}"));
@@ -443,7 +447,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "join",
         value: "ADDR",
         default: "",
-        help: "Peer address of any node of a running cluster, which this node, being empty, joins.",
+        help: "Join a running cluster through the peer address of any of its nodes. This node must be empty.",
         set: |settings, text| optional(text, address).map(|address| settings.join = address),
         get: |settings| settings.join.clone().unwrap_or_default(),
         quoted: true,
@@ -452,8 +456,9 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "replace",
         value: "yes|no",
         default: "no",
-        help: "This node takes the place of another one that is gone for good, at once: as an empty node with `join`, of the node of its name at\n\
-               another address; with a copied data folder, of the node that it was copied from. Else that takes ten minutes of silence.",
+        help: "Replace a permanently lost node right away, instead of after it has been unreachable for ten minutes. An empty node started with\n\
+               `join` replaces the node of the same name at another address. A node with a copied data directory replaces the node that it was\n\
+               copied from.",
         set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
         get: |settings| show_yes_no(settings.replace),
         quoted: true,
@@ -462,8 +467,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "cluster_secret_file",
         value: "FILE",
         default: "",
-        help: "File with the secret that all nodes of the cluster have, of at least 16 bytes. None: any client that reaches the peer port can read\n\
-               and change everything.",
+        help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. If unset, any client that can reach the peer port\n\
+               can read and change all data.",
         set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
         get: |settings| shown(settings.cluster_secret_file.as_ref()),
         quoted: true,
@@ -472,8 +477,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "cluster_tls_certificate",
         value: "FILE",
         default: "",
-        help: "Certificate of this node for mutual TLS between nodes (PEM), with those between it and the authority; good for the host in its\n\
-               peer address. With the key and the authority, or none of them.",
+        help: "Certificate of this node for mutual TLS between nodes (PEM), including any intermediate certificates. It must be valid for the\n\
+               host in the peer address. Set it together with `cluster_tls_key` and `cluster_tls_authority`, or set none of them.",
         set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_certificate = path),
         get: |settings| shown(settings.cluster_tls_certificate.as_ref()),
         quoted: true,
@@ -491,7 +496,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "cluster_tls_authority",
         value: "FILE",
         default: "",
-        help: "Certificate of the authority that signed those of all nodes (PEM).",
+        help: "CA certificate that signed the certificates of all nodes (PEM).",
         set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_authority = path),
         get: |settings| shown(settings.cluster_tls_authority.as_ref()),
         quoted: true,
@@ -500,8 +505,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_clock_skew",
         value: "MILLISECONDS",
         default: "500",
-        help: "By how much the clocks of a cluster's nodes may differ, beyond the time of a round trip. A node whose clock differs more from\n\
-               those of most nodes leads nothing until the clock is set right. The same on all nodes.",
+        help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
+               from the majority by more leads no shards until its clock is corrected. Use the same value on all nodes.",
         set: |settings, text| count(text, 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms),
         get: |settings| settings.max_clock_skew_ms.to_string(),
         quoted: false,
@@ -510,7 +515,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "log",
         value: "LEVEL",
         default: "info",
-        help: "What is logged on standard error: error, warn, info, verbose, debug (libraries, too) or trace. CONFIG SET loglevel changes it.",
+        help: "Level of the log on standard error: error, warn, info, verbose, debug (includes libraries) or trace. CONFIG SET loglevel changes\n\
+               it at run time.",
         set: |settings, text| {
             let known = LogLevel::ALL.into_iter().find(|level| level.word() == text);
             settings.log = known.ok_or("error, warn, info, verbose, debug or trace")?;
@@ -523,7 +529,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "log_format",
         value: "text|json",
         default: "text",
-        help: "How the log is written: as text, or with a JSON object in each line, the start lines among them.",
+        help: "Format of the log: text, or one JSON object per line, including the startup messages.",
         set: |settings, text| {
             let known = LogFormat::ALL.into_iter().find(|format| format.word() == text);
             settings.log_format = known.ok_or("text or json")?;
