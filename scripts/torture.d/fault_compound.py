@@ -6,7 +6,7 @@ from random import Random
 from client import Client
 from cluster import Cluster
 from fault_damage import wipe
-from fault_membership import ensure_spare, ensure_surplus, start_removal
+from fault_membership import ensure_spare, ensure_surplus, remove, start_removal
 from fault_transient import killed, names, paused, stopped, syncs_delayed
 from health import await_whole
 from logs import LogReader
@@ -14,6 +14,7 @@ from node import Node
 
 SLOW_SYNC_MS = 50
 ELECTIONS_MAX = 15
+VOTERS_MAX = 5
 
 
 def slow_growth(cluster: Cluster, rng: Random) -> None:
@@ -47,6 +48,10 @@ def _fill(cluster: Cluster, rng: Random) -> None:
 def unknown_leader(cluster: Cluster, rng: Random) -> None:
     """Restarts a node after another one has joined in its absence and come to lead the control plane."""
     ensure_spare(cluster, rng)
+    # In a larger cluster an older node could take the absent node's vote.
+    while len(cluster.nodes) > VOTERS_MAX:
+        remove(cluster, rng)
+        await_whole(cluster)
     absent, *others = rng.sample(cluster.nodes, len(cluster.nodes))
     with stopped(cluster, absent):
         cluster.report.note(f"unknown-leader: stop {absent.name}")

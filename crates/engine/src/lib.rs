@@ -183,7 +183,7 @@ pub use check::{CheckProgress, Checked, Misordered, Salvaged, check, check_showi
 pub use checksum::key_hash;
 pub use compaction::{CompactionStats, PurgeRange};
 pub use error::{Error, Result};
-pub use iter::{Range, Scan, ScanLimit, Scanned, Visited};
+pub use iter::{CountBudget, Range, Scan, ScanLimit, Scanned, Visited};
 #[cfg(feature = "mutations")]
 pub use mutations::{Mutation, mutate};
 pub use options::{
@@ -192,7 +192,7 @@ pub use options::{
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};
 pub use store::{Checkpoint, Room, Store, Verified};
-pub use tree::{CountBudget, Delta, DeltaEntry, Exported, Tree, TreeStats};
+pub use tree::{Delta, DeltaEntry, Exported, Tree, TreeStats};
 pub use types::{Durability, KEY_BYTES_MAX, Kind, Sequence, TreeId, Version};
 pub use view::{Cached, Direction, Found, FoundKind, FoundVersion, View};
 pub use wal::Commit;

@@ -42,49 +42,35 @@ fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Optio
             && found.kind == FoundKind::Value
             && found.expires_at.is_none_or(|expires_at| expires_at > expired_ms)
         {
-            digest ^= xxh3_64_with_seed(&key, found.version);
-            // Clients read by lookups, which take another path through the tables than a scan. The
-            // digest changes only if the two disagree, so it can be compared with that of earlier releases.
+            // Clients read by lookups, which take another path through the tables than a scan.
             let looked_up = tree.get(&key, &view)?.filter(Found::is_value);
-            if !looked_up.is_some_and(|other| other.version == found.version && other.value == found.value) {
-                digest ^= xxh3_64_with_seed(&key, salt);
-            }
+            let looked_up = looked_up.as_ref().map(|other| (other.version, &other.value[..]));
+            digest ^= entry_digest(&key, (found.version, &found.value), looked_up, salt);
         }
     }
     Ok(Some(digest))
 }
 
+/// Depends on `salt` only if the two reads disagree, so it can be compared with the digest of earlier releases.
+fn entry_digest(key: &[u8], scanned: (u64, &[u8]), looked_up: Option<(u64, &[u8])>, salt: u64) -> u64 {
+    let disagreement = if looked_up == Some(scanned) { 0 } else { xxh3_64_with_seed(key, salt) };
+    xxh3_64_with_seed(key, scanned.0) ^ disagreement
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Node, NodeParts, NodeSettings};
-    use kvorum_engine::{Attributes, Batch, Durability, TreeSettings};
 
     /// Only scans were compared, so a replica whose lookups returned old values counted as equal.
     #[test]
     fn a_replica_whose_lookups_disagree_with_its_scans_has_another_digest() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-        let node = Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap();
-        let store = &node.inner.store;
-        let digest = |name: &str, versions: [u64; 2], salt: u64| {
-            let tree = store.tree(name, TreeSettings::with_history()).unwrap();
-            for version in versions {
-                let mut batch = Batch::new();
-                batch.put(
-                    &tree,
-                    &kvorum_catalog::keys::user_key(b"k"),
-                    version,
-                    &[version as u8],
-                    Attributes::default(),
-                );
-                drop(store.write(&batch, Durability::Buffered).unwrap());
-                store.flush().unwrap();
-            }
-            tree_digest(&tree, 9, 0, salt).unwrap().unwrap()
-        };
-        let sound = digest("first", [1, 2], 11);
-        assert_eq!(digest("second", [1, 2], 12), sound);
-        assert_ne!(digest("misordered", [2, 1], 13), sound);
+        let scanned = (2, &b"new"[..]);
+        let digest = |looked_up, salt| entry_digest(b"k", scanned, looked_up, salt);
+        let sound = digest(Some(scanned), 11);
+        assert_eq!(digest(Some(scanned), 12), sound);
+        for wrong in [None, Some((1, &b"old"[..])), Some((2, &b"other"[..]))] {
+            assert_ne!(digest(wrong, 12), sound);
+            assert_ne!(digest(wrong, 12), digest(wrong, 13));
+        }
     }
 }

@@ -208,6 +208,7 @@ async fn accept_all(
     let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
     let _expiry = Ended(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _history = Ended(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
+    let _staleness = Ended(tokio::spawn(acl::staleness::watch(Arc::clone(shared))).abort_handle());
     let _users = Ended(tokio::spawn(acl::follow(Arc::clone(shared))).abort_handle());
     let followed = shared.certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
     let _followed = followed.map(|task| Ended(task.abort_handle()));

@@ -14,7 +14,7 @@ pub(crate) use memory::MemoryCursor;
 pub(crate) use merge::Merge;
 pub use range::Range;
 pub(crate) use scan::ScanParts;
-pub use scan::{Scan, ScanLimit, Scanned, Visited};
+pub use scan::{CountBudget, Scan, ScanLimit, Scanned, Visited};
 pub(crate) use table::{LevelCursor, TableCursor};
 pub(crate) use visible::{Bounds, ClearMark, Cleared, Clears, Visibility};
 

@@ -4,7 +4,7 @@ use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
 use crate::error::{Error, Result};
 use crate::sst::{Access, BlobPointer, Head, Reading};
-use crate::tree::{CountBudget, Sources};
+use crate::tree::Sources;
 use crate::types::{Kind, Space, Version};
 use crate::view::{Found, FoundKind};
 use bytes::Bytes;
@@ -28,6 +28,15 @@ pub struct ScanLimit {
     pub entries: u64,
     /// The total size of the returned keys and values. The last entry may exceed it.
     pub bytes: u64,
+}
+
+/// The work that calls of [`Tree::live_bytes`](crate::Tree::live_bytes) may still do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CountBudget {
+    /// The number of live keys.
+    pub keys: u64,
+    /// The number of entries, including tombstones and old versions.
+    pub entries: u64,
 }
 
 impl ScanLimit {

@@ -2,18 +2,9 @@
 
 use super::Tree;
 use crate::error::Result;
-use crate::iter::ScanLimit;
+use crate::iter::{CountBudget, ScanLimit};
 use crate::version::FloorKind;
 use crate::view::{Direction, View};
-
-/// The work that calls of [`Tree::live_bytes`] may still do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CountBudget {
-    /// The number of live keys.
-    pub keys: u64,
-    /// The number of entries, including tombstones and old versions.
-    pub entries: u64,
-}
 
 impl Tree {
     /// Returns the uncompressed size in bytes of the newest version of every key. Deleted keys and entries

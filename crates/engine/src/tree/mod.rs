@@ -13,7 +13,6 @@ mod state;
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
 pub(crate) use ingest::{link, new_folder};
-pub use live_bytes::CountBudget;
 pub(crate) use state::{Sources, TreeState, clear_payload};
 
 use crate::error::{Error, Result};

@@ -10,6 +10,7 @@
 
 mod admin;
 mod become_replicated;
+mod check_state;
 mod completions;
 mod consistent_cut;
 mod control_links;
@@ -112,10 +113,10 @@ pub(crate) struct Cluster {
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
     running_syncs: Arc<crate::measured_fs::RunningSyncs>,
-    shard_sizes: Mutex<replica_report::ShardSizes>,
+    shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.
     known_peers: Mutex<Option<Vec<String>>>,
-    unreached_writers: Mutex<unreached_writers::UnreachedWriters>,
+    unreached_writers: Mutex<check_state::UnreachedWriters>,
     /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
     has_caught_up: std::sync::atomic::AtomicBool,
     reached: Reached,

@@ -1,23 +1,16 @@
 //! Collects the state of this node's replicas for its heartbeats.
 
 use super::Cluster;
+use super::check_state::ShardSizes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
 use kvorum_control::{Map, ReplicaReport, Report, ShardRow, Transfer};
 use kvorum_replica::ShardReplica;
-use kvorum_sync::Moment;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sizes change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
-
-/// The mean size of a shard in each namespace with large shards, and when that was measured.
-#[derive(Default)]
-pub(super) struct ShardSizes {
-    measured: Moment,
-    bytes: Vec<(u16, u64)>,
-}
 
 impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {

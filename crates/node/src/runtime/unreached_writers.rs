@@ -3,18 +3,9 @@
 
 use super::Cluster;
 use kvorum_control::{Map, ShardRow};
-use kvorum_sync::Moment;
 
 /// How often caches are invalidated while an unreachable node leads.
 const INVALIDATE_EVERY_MICROS: u64 = 1_000_000;
-
-/// What the last check found.
-#[derive(Default)]
-pub(super) struct UnreachedWriters {
-    was_any_unreachable: bool,
-    map_version: u64,
-    invalidated: Moment,
-}
 
 impl Cluster {
     /// Invalidates all copies of this node's clients if a node that it cannot reach may have written.

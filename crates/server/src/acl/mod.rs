@@ -15,7 +15,7 @@ mod renewal;
 mod rights;
 mod script;
 mod selector;
-mod staleness;
+pub(crate) mod staleness;
 mod table;
 mod user;
 
@@ -28,13 +28,14 @@ pub(crate) use script::guard_of;
 pub(crate) use table::UserTable;
 pub(crate) use user::{DEFAULT, User, has_short_password, is_name, merged, same};
 
-pub(crate) use staleness::STALE_USERS;
-
 use crate::settings::ServerSettings;
 use kvorum_model::{CommandSpec, ErrorReply, Flags};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The error for a user that is refused.
+pub(crate) const STALE_USERS: &str = "CLUSTERDOWN this node cannot reach a majority of its cluster, so it does not know whether this user still has access";
 
 /// The users of a server and the log of their denied requests.
 #[derive(Default)]

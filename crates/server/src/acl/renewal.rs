@@ -100,10 +100,6 @@ fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable
 
 /// Follows the changes that other nodes make. Runs until the server ends.
 pub(crate) async fn follow(shared: Arc<Shared>) {
-    tokio::join!(super::staleness::watch(Arc::clone(&shared)), follow_changes(shared));
-}
-
-async fn follow_changes(shared: Arc<Shared>) {
     if !shared.node.knows_users() {
         shared.node.cluster_until(|cluster| cluster.version > 0).await;
         renew(&shared);

@@ -9,11 +9,8 @@ use std::time::Duration;
 /// For how many seconds a node may be isolated before it refuses users.
 const SECONDS_MAX: u32 = 10;
 
-/// The error for a user that is refused.
-pub(crate) const STALE_USERS: &str = "CLUSTERDOWN this node cannot reach a majority of its cluster, so it does not know whether this user still has access";
-
 /// Runs until the server ends.
-pub(super) async fn watch(shared: Arc<Shared>) {
+pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     let mut seconds: u32 = 0;
     while shared.node.is_clustered() {

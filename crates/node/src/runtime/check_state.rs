@@ -1,0 +1,18 @@
+//! The state that the periodic checks keep between their runs.
+
+use kvorum_sync::Moment;
+
+/// The mean size of a shard in each namespace with large shards, and when that was measured.
+#[derive(Default)]
+pub(super) struct ShardSizes {
+    pub(super) measured: Moment,
+    pub(super) bytes: Vec<(u16, u64)>,
+}
+
+/// The result of the last check for writers that this node cannot reach.
+#[derive(Default)]
+pub(super) struct UnreachedWriters {
+    pub(super) was_any_unreachable: bool,
+    pub(super) map_version: u64,
+    pub(super) invalidated: Moment,
+}
