@@ -38,7 +38,7 @@ impl Store {
                 match checked {
                     Ok(_) => shared.files.cache.damaged.forget(&file.path),
                     Err(error) if tree.upgrade().is_some_and(is_live) => {
-                        drop(shared.files.cache.damaged.note(error))
+                        drop(shared.files.cache.damaged.note(error));
                     }
                     Err(_) => {}
                 }

@@ -54,7 +54,7 @@ enum Event {
     Control,
     Hears(Report),
     Beat { node: usize, boot: u64 },
-    SimHeartbeat { from: StoreId, to: Option<usize>, beat: SimHeartbeat },
+    SimHeartbeat { from: StoreId, to: Option<usize>, beat: Box<SimHeartbeat> },
     Client(Later),
     Answers { client: u32, attempt: u64, reply: Reply },
 }
@@ -298,7 +298,7 @@ impl World {
                 }
             }
             Event::Beat { node, boot } => self.beat(node, boot),
-            Event::SimHeartbeat { from, to, beat } => self.heartbeat(from, to, beat),
+            Event::SimHeartbeat { from, to, beat } => self.heartbeat(from, to, *beat),
             Event::Client(Later::Asks { node, request }) => self.asks(node, request),
             Event::Client(later) => self.with_clients(|all, scene| all.go_on(&later, scene)),
             Event::Answers { client, attempt, reply } => {

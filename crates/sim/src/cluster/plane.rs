@@ -160,7 +160,7 @@ impl World {
             let lost = now < self.plan.heal_at && self.dice.chance(0.05 + self.plan.loss);
             if !cut && !lost {
                 let delay = self.dice.range(100, 15_000);
-                self.after(delay, Event::SimHeartbeat { from, to, beat: beat.clone() });
+                self.after(delay, Event::SimHeartbeat { from, to, beat: Box::new(beat.clone()) });
             }
         }
     }
